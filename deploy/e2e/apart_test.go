@@ -28,32 +28,32 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// apart is a divided cluster with the hosts of a story: one that stays, one that is deleted, and one whose owner comes back
-// to set its DNS after half a day.
-type apart struct {
-	*divided
-	fleet      *wholeFleet
-	roots      *x509.CertPool
-	gone, late fleet.HostName
-	// label is the one that gone had.
+// hostScenario is a proxiedCluster with three hosts: one that stays active, one that is deleted, and one whose owner
+// sets its DNS records half a day late.
+type hostScenario struct {
+	*proxiedCluster
+	fleet         *devFleet
+	roots         *x509.CertPool
+	deleted, late fleet.HostName
+	// label is the label of the deleted host.
 	label string
 }
 
-func (a *apart) hostPath(name fleet.HostName) string {
-	return tenantPath(dividedTenant, "hosts/"+string(name))
+func (a *hostScenario) hostPath(name fleet.HostName) string {
+	return tenantPath(proxiedTenant, "hosts/"+string(name))
 }
 
-func (a *apart) show(t *testing.T, name fleet.HostName) (client.HostView, error) {
+func (a *hostScenario) show(t *testing.T, name fleet.HostName) (client.HostView, error) {
 	t.Helper()
 	return client.Get[client.HostView](t.Context(), a.tenant, a.hostPath(name), nil)
 }
 
-// cut has the edges hear nothing, and the control plane nothing of them.
-func (a *apart) cut()  { a.api.shut(); a.nats.shut() }
-func (a *apart) join() { a.api.open(); a.nats.open() }
+// disconnect blocks both transports between the nodes and the control plane.
+func (a *hostScenario) disconnect() { a.api.block(); a.nats.block() }
+func (a *hostScenario) reconnect()  { a.api.unblock(); a.nats.unblock() }
 
-// dial opens a connection for a name to an edge.
-func (a *apart) dial(t *testing.T, e *runningEdge, name fleet.HostName, cache tls.ClientSessionCache) (*tls.Conn, error) {
+// dial opens a TLS connection for name to a node.
+func (a *hostScenario) dial(t *testing.T, e *runningEdge, name fleet.HostName, cache tls.ClientSessionCache) (*tls.Conn, error) {
 	t.Helper()
 	d := tls.Dialer{Config: &tls.Config{ServerName: string(name), RootCAs: a.roots, ClientSessionCache: cache, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS12}}
 	c, err := d.DialContext(t.Context(), "tcp", e.at(8443))
@@ -61,18 +61,18 @@ func (a *apart) dial(t *testing.T, e *runningEdge, name fleet.HostName, cache tl
 		return nil, err
 	}
 	conn, _ := c.(*tls.Conn)
-	return conn, conn.SetDeadline(time.Now().Add(patience))
+	return conn, conn.SetDeadline(time.Now().Add(waitTimeout))
 }
 
-// resumes visits an edge and reports whether the session of the visit before was resumed there.
-func (a *apart) resumes(t *testing.T, e *runningEdge, cache tls.ClientSessionCache) bool {
+// resumes sends a request to a node and reports whether the cached session was resumed.
+func (a *hostScenario) resumes(t *testing.T, e *runningEdge, cache tls.ClientSessionCache) bool {
 	t.Helper()
 	conn, err := a.dial(t, e, a.host, cache)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	// Tickets come after the handshake: an answer has passed them.
+	// Tickets arrive after the handshake, so read a response to receive them.
 	_, _ = fmt.Fprintf(conn, "GET /session HTTP/1.1\r\nHost: %s\r\nUser-Agent: edgefleet-e2e/1.0\r\nAccept: */*\r\nConnection: close\r\n\r\n", a.host)
 	if b, err := io.ReadAll(conn); err != nil || !strings.Contains(string(b), "saw GET /session") {
 		t.Fatalf("%s: %v %q", e.id, err, b)
@@ -80,8 +80,8 @@ func (a *apart) resumes(t *testing.T, e *runningEdge, cache tls.ClientSessionCac
 	return conn.ConnectionState().DidResume
 }
 
-// leaf is the certificate that an edge shows for a name.
-func (a *apart) leaf(t *testing.T, e *runningEdge, name fleet.HostName) *x509.Certificate {
+// leaf returns the certificate that a node serves for name.
+func (a *hostScenario) leaf(t *testing.T, e *runningEdge, name fleet.HostName) *x509.Certificate {
 	t.Helper()
 	conn, err := a.dial(t, e, name, nil)
 	if err != nil {
@@ -91,9 +91,9 @@ func (a *apart) leaf(t *testing.T, e *runningEdge, name fleet.HostName) *x509.Ce
 	return conn.ConnectionState().PeerCertificates[0]
 }
 
-// restored brings the control plane back from a backup of now, of which change changes the state, on an empty disk;
-// meanwhile runs while there is none.
-func (a *apart) restored(t *testing.T, change func(*state.Tx), meanwhile func()) {
+// restoreFromBackup takes a backup, modifies it with change, and restores the control plane from it on an empty disk.
+// It calls meanwhile while the control plane is down.
+func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), meanwhile func()) {
 	t.Helper()
 	var taken, changed bytes.Buffer
 	if err := a.operator.Download(t.Context(), "/v1/cluster/snapshot", &taken); err != nil {
@@ -133,65 +133,65 @@ func (a *apart) restored(t *testing.T, change func(*state.Tx), meanwhile func())
 	})
 }
 
-func TestHostsThroughARestoreAndATheft(t *testing.T) {
+func TestHosts_RestoreAndStolenNode(t *testing.T) {
 	t.Parallel()
 	f := sharedFleet(t)
-	a := &apart{divided: newDivided(t, f, "www.restored.example", "5m"), fleet: f, roots: pool(t, f.ACMERoots), gone: "gone.restored.example", late: "late.restored.example"}
-	a.protect(t, f, a.gone)
+	a := &hostScenario{proxiedCluster: newProxiedCluster(t, f, "www.restored.example", "5m"), fleet: f, roots: loadPool(t, f.ACMERoots), deleted: "gone.restored.example", late: "late.restored.example"}
+	a.protect(t, f, a.deleted)
 	a.claim(t, f, a.late)
-	ok := t.Run("names that are being deleted when a backup is restored become free when the edges let go of them", a.restoredWhileDeleting)
-	ok = ok && t.Run("made-up names cost nothing, and the first client of a host has its DNS looked at", a.firstClient)
-	ok = ok && t.Run("a stolen node gets nothing new, and what it knew is worth nothing", a.stolenNode)
+	ok := t.Run("deletion completes after restore", a.testRestoreDuringDeletion)
+	ok = ok && t.Run("first client triggers DNS check", a.testFirstClient)
+	ok = ok && t.Run("stolen node", a.testStolenNode)
 	if !ok {
-		t.Fatal("the steps after a failed one would prove nothing")
+		t.Fatal("later steps depend on the failed step")
 	}
 }
 
-func (a *apart) restoredWhileDeleting(t *testing.T) {
+func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	if _, err := client.Post[fleet.Tenant](t.Context(), a.operator, "/v1/tenants", client.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
 		t.Fatal(err)
 	}
 	claim := func() (client.HostView, error) {
-		in := client.HostCreate{Name: string(a.gone), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
+		in := client.HostCreate{Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
 		return client.Post[client.HostView](t.Context(), a.operator, tenantPath("rival", "hosts"), in)
 	}
-	before, err := a.show(t, a.gone)
+	before, err := a.show(t, a.deleted)
 	if err != nil {
 		t.Fatal(err)
 	}
 	a.label = before.Desired.Label
 	if got := a.addresses(t); len(got) != 2 {
-		t.Errorf("the label leads to %v", got)
+		t.Errorf("label resolves to %v, want 2 addresses", got)
 	}
-	a.cut()
-	a.fleet.setDNS(t, string(a.gone), "A")
-	if err := a.tenant.Do(t.Context(), http.MethodDelete, a.hostPath(a.gone), nil, nil, nil, client.IfMatchAny()); err != nil {
+	a.disconnect()
+	a.fleet.setDNS(t, string(a.deleted), "A")
+	if err := a.tenant.Do(t.Context(), http.MethodDelete, a.hostPath(a.deleted), nil, nil, nil, client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
-	held := func(when string) {
+	checkReserved := func(when string) {
 		t.Helper()
-		if h, err := a.show(t, a.gone); err != nil || h.Observed.Phase != fleet.PhaseDeleting {
+		if h, err := a.show(t, a.deleted); err != nil || h.Observed.Phase != fleet.PhaseDeleting {
 			t.Errorf("%s: %s, %v", when, h.Observed.Phase, err)
 		}
 		if _, err := claim(); !errors.Is(err, fleet.ErrConflict) {
-			t.Errorf("%s somebody else got the name: %v", when, err)
+			t.Errorf("%s: claim by another tenant: got %v, want ErrConflict", when, err)
 		}
 	}
-	held("before the backup")
-	a.restored(t, a.halfADayLater, func() { a.sessionsResume(t) })
-	held("after the restore")
+	checkReserved("before the backup")
+	a.restoreFromBackup(t, a.ageLateHost, func() { a.checkResumption(t) })
+	checkReserved("after the restore")
 	for _, e := range a.edges {
-		a.leaf(t, e, a.gone) // which the edges serve
+		a.leaf(t, e, a.deleted) // the nodes still serve it
 	}
 
-	a.join()
+	a.reconnect()
 	await(t, "the name is free", func() bool {
-		_, err := a.show(t, a.gone)
+		_, err := a.show(t, a.deleted)
 		return errors.Is(err, fleet.ErrNotFound)
 	})
 	for _, e := range a.edges {
-		if conn, err := a.dial(t, e, a.gone, nil); err == nil || !strings.Contains(err.Error(), "unrecognized name") {
-			t.Errorf("%s serves a name that is free: %v", e.id, err)
+		if conn, err := a.dial(t, e, a.deleted, nil); err == nil || !strings.Contains(err.Error(), "unrecognized name") {
+			t.Errorf("%s still serves the deleted host: %v", e.id, err)
 			if err == nil {
 				_ = conn.Close()
 			}
@@ -202,18 +202,18 @@ func (a *apart) restoredWhileDeleting(t *testing.T) {
 		t.Fatal(err)
 	}
 	if after.Desired.Label == a.label || after.Desired.Label == "" {
-		t.Errorf("the label %q was issued again", after.Desired.Label)
+		t.Errorf("label %q was reused", after.Desired.Label)
 	}
 	if got := a.addresses(t); len(got) > 0 {
-		t.Errorf("the label of a host that is gone leads to %v", got)
+		t.Errorf("label of the deleted host resolves to %v", got)
 	}
-	if err := a.operator.Do(t.Context(), http.MethodDelete, tenantPath("rival", "hosts/"+string(a.gone)), nil, nil, nil, client.IfMatchAny()); err != nil {
+	if err := a.operator.Do(t.Context(), http.MethodDelete, tenantPath("rival", "hosts/"+string(a.deleted)), nil, nil, nil, client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// addresses are what the zone answers for the label of the host that is deleted; none for NXDOMAIN.
-func (a *apart) addresses(t *testing.T) (out []string) {
+// addresses returns the zone's A records for the deleted host's label, or none for NXDOMAIN.
+func (a *hostScenario) addresses(t *testing.T) (out []string) {
 	t.Helper()
 	q := new(dns.Msg).SetQuestion(dns.Fqdn(a.label+".edge.apart"), dns.TypeA)
 	res, err := dns.Exchange(q, a.at(8053))
@@ -229,8 +229,8 @@ func (a *apart) addresses(t *testing.T) (out []string) {
 	return out
 }
 
-// halfADayLater makes the owner of the late host one who has not set its DNS for half a day: it is looked at rarely.
-func (a *apart) halfADayLater(tx *state.Tx) {
+// ageLateHost makes the late host appear to have waited half a day for DNS, so that it is checked rarely.
+func (a *hostScenario) ageLateHost(tx *state.Tx) {
 	h, _ := tx.Host(a.late)
 	for _, c := range []*fleet.Condition{&h.Observed.Ownership, &h.Observed.Routing, &h.Observed.Certificate} {
 		c.Since = c.Since.Add(-12 * time.Hour)
@@ -241,14 +241,14 @@ func (a *apart) halfADayLater(tx *state.Tx) {
 	tx.PutHost(h)
 }
 
-// sessionsResume holds that a session that one edge made resumes on the other, and after that one's restart, with nothing
-// of the control plane left.
-func (a *apart) sessionsResume(t *testing.T) {
+// checkResumption verifies that a session from one node resumes on the other, also after a restart, without a control
+// plane.
+func (a *hostScenario) checkResumption(t *testing.T) {
 	t.Helper()
 	cache := tls.NewLRUClientSessionCache(1)
 	first, second := a.edges[0], a.edges[1]
 	if a.resumes(t, first, cache) {
-		t.Error("the first visit resumed")
+		t.Error("the first connection resumed a session")
 	}
 	if !a.resumes(t, second, cache) {
 		t.Errorf("a session of %s did not resume on %s", first.id, second.id)
@@ -267,62 +267,62 @@ func (a *apart) sessionsResume(t *testing.T) {
 	}
 }
 
-func (a *apart) firstClient(t *testing.T) {
-	a.connected(t, 1)
-	a.lead(t, a.fleet, a.late)
-	before := a.work(t)
+func (a *hostScenario) testFirstClient(t *testing.T) {
+	a.awaitConnected(t, 1)
+	a.pointDNS(t, a.fleet, a.late)
+	before := a.activity(t)
 	const names = 1500
 	a.flood(t, names)
-	after := a.work(t)
-	for what, n := range after {
-		if grown := n - before[what]; grown > names/10 {
-			t.Errorf("%d made-up names made %v %s", 2*names, grown, what)
+	after := a.activity(t)
+	for counter, n := range after {
+		if grown := n - before[counter]; grown > names/10 {
+			t.Errorf("%d unknown names caused %v %s", 2*names, grown, counter)
 		}
 	}
 	h, err := a.show(t, a.late)
 	if err != nil || h.Observed.Phase != fleet.PhasePendingDNS || time.Until(h.Observed.Routing.NextCheck) < 10*time.Minute {
-		t.Fatalf("the host is looked at without a client: %+v %v", h.Observed, err)
+		t.Fatalf("host is checked frequently without a client: %+v %v", h.Observed, err)
 	}
 	if conn, err := a.dial(t, a.edges[0], a.late, nil); err == nil {
 		_ = conn.Close()
-		t.Fatal("there is a certificate already")
+		t.Fatal("host already has a certificate")
 	}
-	a.active(t, a.hostPath(a.late))
+	a.awaitActive(t, a.hostPath(a.late))
 	for _, e := range a.edges {
 		a.leaf(t, e, a.late)
 	}
 }
 
-// work is what the control plane and the edges did so far, by what it is.
-func (a *apart) work(t *testing.T) map[string]float64 {
+// activity returns counters of the work done so far by the control plane and the nodes.
+func (a *hostScenario) activity(t *testing.T) map[string]float64 {
 	t.Helper()
 	out := map[string]float64{}
 	for name, v := range series(t, a.at(8444)) {
 		switch {
 		case name == "edgefleet_raft_last_index":
-			out["entries in the log"] = v
+			out["log entries"] = v
 		case strings.HasPrefix(name, "edgefleet_api_requests_total"):
-			out["requests to the API"] += v
+			out["API requests"] += v
 		}
 	}
 	for _, e := range a.edges {
 		for name, v := range series(t, e.at(9180)) {
 			switch {
 			case strings.HasPrefix(name, "edgefleet_node_polls_total"), strings.HasPrefix(name, "edgefleet_node_blobs_total"):
-				out["messages of nodes"] += v
+				out["node messages"] += v
 			case strings.HasPrefix(name, "edgefleet_spool_"):
-				out["changes of the spool"] += v
+				out["spool changes"] += v
 			}
 		}
 	}
 	if len(out) < 4 {
-		t.Fatalf("the metrics lack something: %v", out)
+		t.Fatalf("missing metrics: %v", out)
 	}
 	return out
 }
 
-// flood asks each edge for n names that nobody has.
-func (a *apart) flood(t *testing.T, n int) {
+// flood sends handshakes for n unknown names to each node.
+func (a *hostScenario) flood(t *testing.T, n int) {
 	t.Helper()
 	var g errgroup.Group
 	g.SetLimit(8)
@@ -346,13 +346,13 @@ func (a *apart) flood(t *testing.T, n int) {
 	}
 }
 
-// pebbleSays is the state of a certificate at its authority: Valid or Revoked, and why.
-func (a *apart) pebbleSays(t *testing.T, cert *x509.Certificate) (status string, reason int) {
+// pebbleStatus returns a certificate's status at the CA, Valid or Revoked, and the revocation reason.
+func (a *hostScenario) pebbleStatus(t *testing.T, cert *x509.Certificate) (status string, reason int) {
 	t.Helper()
-	u := strings.TrimSuffix(strings.Replace(a.fleet.directory(t), ":14000", ":15000", 1), "/dir") + "/cert-status-by-serial/" + cert.SerialNumber.Text(16)
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool(t, filepath.Join(a.fleet.dir, "pebble/ca.pem")), MinVersion: tls.VersionTLS12}}
+	u := strings.TrimSuffix(strings.Replace(a.fleet.acmeDirectory(t), ":14000", ":15000", 1), "/dir") + "/cert-status-by-serial/" + cert.SerialNumber.Text(16)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: loadPool(t, filepath.Join(a.fleet.dir, "pebble/ca.pem")), MinVersion: tls.VersionTLS12}}
 	defer transport.CloseIdleConnections()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u, http.NoBody)
 	if err != nil {
@@ -373,6 +373,6 @@ func (a *apart) pebbleSays(t *testing.T, cert *x509.Certificate) (status string,
 	return s.Status, s.Reason
 }
 
-func same(a, b *x509.Certificate) bool {
+func sameSerialOrKey(a, b *x509.Certificate) bool {
 	return a.SerialNumber.Cmp(b.SerialNumber) == 0 || slices.Equal(a.RawSubjectPublicKeyInfo, b.RawSubjectPublicKeyInfo)
 }

@@ -13,16 +13,16 @@ import (
 	"time"
 )
 
-// authority issues what customers have from authorities of their own.
-type authority struct {
+// testCA stands in for a customer's private CA.
+type testCA struct {
 	t    *testing.T
 	key  *ecdsa.PrivateKey
 	cert *x509.Certificate
 }
 
-func newAuthority(t *testing.T, name string) *authority {
+func newTestCA(t *testing.T, name string) *testCA {
 	t.Helper()
-	a := &authority{t: t}
+	a := &testCA{t: t}
 	var err error
 	if a.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
 		t.Fatal(err)
@@ -32,7 +32,7 @@ func newAuthority(t *testing.T, name string) *authority {
 	return a
 }
 
-func (a *authority) sign(c *x509.Certificate, public *ecdsa.PublicKey) *x509.Certificate {
+func (a *testCA) sign(c *x509.Certificate, public *ecdsa.PublicKey) *x509.Certificate {
 	a.t.Helper()
 	var err error
 	if c.SerialNumber, err = rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 64)); err != nil {
@@ -49,8 +49,8 @@ func (a *authority) sign(c *x509.Certificate, public *ecdsa.PublicKey) *x509.Cer
 	return c
 }
 
-// issue makes a key and a certificate of it, of a server with that name or of a client.
-func (a *authority) issue(name string, usage x509.ExtKeyUsage) tls.Certificate {
+// issue creates a key and a server or client certificate for name.
+func (a *testCA) issue(name string, usage x509.ExtKeyUsage) tls.Certificate {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -64,12 +64,12 @@ func (a *authority) issue(name string, usage x509.ExtKeyUsage) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{leaf.Raw}, Leaf: leaf, PrivateKey: key}
 }
 
-func (a *authority) pem() string {
+func (a *testCA) pem() string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw}))
 }
 
-// files are the PEM of a certificate and of its key.
-func (a *authority) files(c tls.Certificate) (cert, key string) {
+// encodePEM returns a certificate and its key as PEM.
+func (a *testCA) encodePEM(c tls.Certificate) (cert, key string) {
 	a.t.Helper()
 	der, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
 	if err != nil {

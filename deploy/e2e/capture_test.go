@@ -23,16 +23,16 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// from dials from an address of this machine.
-func from(ip string) *net.Dialer {
+// dialerFrom returns a dialer with the given source address.
+func dialerFrom(ip string) *net.Dialer {
 	return &net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}
 }
 
-// collector takes what is pushed by OTLP over HTTP, as it comes.
+// collector records raw OTLP/HTTP exports.
 type collector struct {
 	url string
 	mu  sync.Mutex
-	// bodies are the messages by the path that they came to.
+	// bodies holds the request bodies by URL path.
 	bodies map[string]*bytes.Buffer
 }
 
@@ -59,7 +59,7 @@ func newCollector(t *testing.T) *collector {
 		if c.bodies[r.URL.Path] == nil {
 			c.bodies[r.URL.Path] = &bytes.Buffer{}
 		}
-		_, _ = c.bodies[r.URL.Path].Write(b) // a buffer takes everything
+		_, _ = c.bodies[r.URL.Path].Write(b) // never fails
 		w.Header().Set("Content-Type", "application/x-protobuf")
 	}))
 	c.url = srv.URL
@@ -67,7 +67,7 @@ func newCollector(t *testing.T) *collector {
 	return c
 }
 
-// all is what came to each path.
+// all returns a copy of the bodies by URL path.
 func (c *collector) all() map[string][]byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,7 +78,7 @@ func (c *collector) all() map[string][]byte {
 	return out
 }
 
-// has reports whether each of the words came to a path.
+// has reports whether the bodies sent to path contain all of the words.
 func (c *collector) has(path string, words ...string) bool {
 	b := c.all()[path]
 	for _, w := range words {
@@ -89,15 +89,15 @@ func (c *collector) has(path string, words ...string) bool {
 	return len(b) > 0
 }
 
-// tap is a subscriber of every subject: a NATS server of the members' cluster without streams of its own, which is let in by
-// a member's certificate.
+// tap records every NATS message. It is a NATS server without streams that joins the members' cluster with a member's
+// certificate.
 type tap struct {
 	mu       sync.Mutex
 	messages bytes.Buffer
 	subjects map[string]int
 }
 
-func newTap(t *testing.T, f *wholeFleet, data string, cluster fleet.ClusterID) *tap {
+func newTap(t *testing.T, f *devFleet, data string, cluster fleet.ClusterID) *tap {
 	t.Helper()
 	source, err := mtls.OpenSource(data+"/identity/member.crt", data+"/identity/member.key")
 	if err != nil {
@@ -109,8 +109,8 @@ func newTap(t *testing.T, f *wholeFleet, data string, cluster fleet.ClusterID) *
 	}
 	allow := mtls.MembersOnly(cluster)
 	tc := mtls.ServerTLS(source, roots, allow)
-	asking := mtls.ClientTLS(source, roots, mtls.MemberServerName(cluster), allow)
-	tc.RootCAs, tc.ServerName, tc.GetClientCertificate = asking.RootCAs, asking.ServerName, asking.GetClientCertificate
+	clientTLS := mtls.ClientTLS(source, roots, mtls.MemberServerName(cluster), allow)
+	tc.RootCAs, tc.ServerName, tc.GetClientCertificate = clientTLS.RootCAs, clientTLS.ServerName, clientTLS.GetClientCertificate
 	account := server.NewAccount("FLEET")
 	o := &server.Options{
 		ServerName: "tap", Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, SystemAccount: "$SYS",
@@ -127,8 +127,8 @@ func newTap(t *testing.T, f *wholeFleet, data string, cluster fleet.ClusterID) *
 	}
 	go srv.Start()
 	t.Cleanup(func() { srv.Shutdown(); srv.WaitForShutdown() })
-	if !srv.ReadyForConnections(patience) {
-		t.Fatal("the tap does not start")
+	if !srv.ReadyForConnections(waitTimeout) {
+		t.Fatal("tap server did not start")
 	}
 	conn, err := nats.Connect("", nats.InProcessServer(srv), nats.UserInfo("tap", "tap"), nats.MaxReconnects(-1))
 	if err != nil {
@@ -136,7 +136,7 @@ func newTap(t *testing.T, f *wholeFleet, data string, cluster fleet.ClusterID) *
 	}
 	t.Cleanup(conn.Close)
 	p := &tap{subjects: map[string]int{}}
-	sub, err := conn.Subscribe(">", p.take)
+	sub, err := conn.Subscribe(">", p.record)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func newTap(t *testing.T, f *wholeFleet, data string, cluster fleet.ClusterID) *
 	return p
 }
 
-func (p *tap) take(m *nats.Msg) {
+func (p *tap) record(m *nats.Msg) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	kind, _, _ := strings.Cut(m.Subject, ".")
@@ -155,19 +155,19 @@ func (p *tap) take(m *nats.Msg) {
 		kind = "_INBOX"
 	}
 	p.subjects[kind]++
-	_, _ = fmt.Fprintf(&p.messages, "%s %v\n", m.Subject, m.Header) // a buffer takes everything
+	_, _ = fmt.Fprintf(&p.messages, "%s %v\n", m.Subject, m.Header) // never fails
 	_, _ = p.messages.Write(append(m.Data, '\n'))
 }
 
-// heard are the messages so far, and how many of each kind of subject.
-func (p *tap) heard() ([]byte, map[string]int) {
+// captured returns the messages so far and their counts by subject prefix.
+func (p *tap) captured() ([]byte, map[string]int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return bytes.Clone(p.messages.Bytes()), maps.Clone(p.subjects)
 }
 
-// answer is what the API says to a GET, whatever it is.
-func (f *wholeFleet) answer(ctx context.Context, t *testing.T, c *http.Client, token, path string) (status int, body []byte) {
+// rawGet returns the status of an API GET, and its body followed by its headers.
+func (f *devFleet) rawGet(ctx context.Context, t *testing.T, c *http.Client, token, path string) (status int, body []byte) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, f.API+path, http.NoBody)
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAConsulServiceIsAnOriginOfAFleet(t *testing.T) {
+func TestConsul_ServiceAsOrigin(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
 	t.Parallel()
 	s := consultest.Start(t)
@@ -32,26 +32,27 @@ func TestAConsulServiceIsAnOriginOfAFleet(t *testing.T) {
 			}
 		}
 	})
-	health := func(service string, want map[string]string) {
+	awaitHealth := func(service string, want map[string]string) {
 		t.Helper()
-		await(t, service+" is registered as it is", func() bool { return maps.Equal(s.Health(service), want) })
+		await(t, service+" has the expected health", func() bool { return maps.Equal(s.Health(service), want) })
 	}
 	const members, edges = "edgefleet-controlplane", "edgefleet-edge"
-	health(members, map[string]string{"m1": "passing", "m2": "passing"}) // m2 found m1 there
-	health(edges, map[string]string{"n1": "passing"})
+	awaitHealth(members, map[string]string{"m1": "passing", "m2": "passing"}) // m2 discovered m1 through Consul
+	awaitHealth(edges, map[string]string{"n1": "passing"})
 
 	const host fleet.HostName = "web.shop.example"
 	f.addHost(t, host, "consul://web")
-	v := newVisitor(t, host, f.Edges[0].Address, nil)
-	answers := func(status int, words string) {
+	v := newEdgeClient(t, host, f.Edges[0].Address, nil)
+	awaitResponse := func(status int, words string) {
 		t.Helper()
 		await(t, strconv.Itoa(status)+" at the edge", func() bool {
-			// The origin of a host is reached before it has a certificate, for the customer's own ACME client.
+			// ACME challenges are forwarded to the origin before the host has a certificate, for the customer's ACME
+			// client.
 			got, body, err := v.get(t.Context(), "http", "/.well-known/acme-challenge/x")
 			return err == nil && got == status && strings.Contains(body, words)
 		})
 	}
-	answers(http.StatusMisdirectedRequest, "")
+	awaitResponse(http.StatusMisdirectedRequest, "")
 	ip, text, err := net.SplitHostPort(strings.TrimPrefix(f.Origin, "http://"))
 	if err != nil {
 		t.Fatal(err)
@@ -61,25 +62,25 @@ func TestAConsulServiceIsAnOriginOfAFleet(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Register("w", "web", ip, port)
-	answers(http.StatusOK, "origin of web.shop.example")
-	s.Register("w", "web", "127.0.0.9", 9) // nobody is there
-	answers(http.StatusBadGateway, "")
+	awaitResponse(http.StatusOK, "origin of web.shop.example")
+	s.Register("w", "web", "127.0.0.9", 9) // nothing listens there
+	awaitResponse(http.StatusBadGateway, "")
 	s.Register("w", "web", ip, port)
-	answers(http.StatusOK, "origin of web.shop.example")
+	awaitResponse(http.StatusOK, "origin of web.shop.example")
 
 	s.Kill()
-	answers(http.StatusOK, "origin of web.shop.example")
+	awaitResponse(http.StatusOK, "origin of web.shop.example")
 	f.addHost(t, "later.shop.example", "https://203.0.113.7")
 	s.Launch()
-	health(members, map[string]string{"m1": "passing", "m2": "passing"})
-	health(edges, map[string]string{"n1": "passing"})
+	awaitHealth(members, map[string]string{"m1": "passing", "m2": "passing"})
+	awaitHealth(edges, map[string]string{"n1": "passing"})
 	if err := (devfleet.Control{Dir: f.dir}).Do(t.Context(), "kill", "n1"); err != nil {
 		t.Fatal(err)
 	}
-	health(edges, map[string]string{"n1": "critical"})
+	awaitHealth(edges, map[string]string{"n1": "critical"})
 	stopped = true
 	if err := f.stop(); err != nil {
 		t.Error(err)
 	}
-	health(members, map[string]string{})
+	awaitHealth(members, map[string]string{})
 }

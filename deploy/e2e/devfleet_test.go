@@ -26,11 +26,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// fleetTimeout bounds the start of a fleet.
+// fleetTimeout limits the start of a fleet.
 const fleetTimeout = 2 * time.Minute
 
-// wholeFleet is what devfleet starts: members, edges, an ACME CA, the customer's DNS and an origin.
-type wholeFleet struct {
+// devFleet is a fleet started by devfleet: members, nodes, an ACME CA, customer DNS and an origin.
+type devFleet struct {
 	devfleet.Ready
 	dir  string
 	cmd  *exec.Cmd
@@ -38,19 +38,19 @@ type wholeFleet struct {
 	done chan error
 }
 
-// shared is one fleet for the tests that only add to it. The first starts it, TestMain stops it.
+// shared is the fleet for tests that only add to it. The first such test starts it, and TestMain stops it.
 var shared struct {
 	once  sync.Once
-	fleet *wholeFleet
+	fleet *devFleet
 	err   error
 }
 
-// sharedFleet is a fleet whose demo host is active. Several tests use it at one time: each brings hosts of its own and
-// stops nothing.
-func sharedFleet(t *testing.T) *wholeFleet {
+// sharedFleet returns a fleet whose demo host is active. Tests use it concurrently, so each must use unique hosts and
+// must not stop processes.
+func sharedFleet(t *testing.T) *devFleet {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
 	shared.once.Do(func() {
 		shared.fleet, shared.err = startFleet(filepath.Join(binaries, "shared"), "--members", "3", "--nodes", "2")
@@ -61,7 +61,7 @@ func sharedFleet(t *testing.T) *wholeFleet {
 	return shared.fleet
 }
 
-// stopShared stops the shared fleet, if there is one; one that does not stop cleanly is an error.
+// stopShared stops the shared fleet if it was started. It returns an error on an unclean shutdown.
 func stopShared() error {
 	if shared.fleet == nil {
 		return nil
@@ -69,8 +69,8 @@ func stopShared() error {
 	return shared.fleet.stop()
 }
 
-func startFleet(home string, args ...string) (*wholeFleet, error) {
-	f := &wholeFleet{dir: filepath.Join(home, "fleet"), out: &buffer{}, done: make(chan error, 1)}
+func startFleet(home string, args ...string) (*devFleet, error) {
+	f := &devFleet{dir: filepath.Join(home, "fleet"), out: &buffer{}, done: make(chan error, 1)}
 	if err := os.Mkdir(home, 0o700); err != nil {
 		return nil, err
 	}
@@ -94,37 +94,37 @@ func startFleet(home string, args ...string) (*wholeFleet, error) {
 			return f, json.Unmarshal(b, &f.Ready)
 		}
 		if ctx.Err() != nil || strings.Contains(f.out.String(), "✗") {
-			return nil, errors.Join(fmt.Errorf("the fleet does not come up:\n%s", f.out), f.stop())
+			return nil, errors.Join(fmt.Errorf("fleet failed to start:\n%s", f.out), f.stop())
 		}
 		select {
 		case err := <-f.done:
-			return nil, fmt.Errorf("devfleet ended: %w\n%s", err, f.out)
+			return nil, fmt.Errorf("devfleet exited: %w\n%s", err, f.out)
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
 
-func (f *wholeFleet) stop() error {
+func (f *devFleet) stop() error {
 	if err := f.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	select {
 	case err := <-f.done:
 		if err != nil {
-			return fmt.Errorf("devfleet ended: %w\n%s", err, f.out)
+			return fmt.Errorf("devfleet exited: %w\n%s", err, f.out)
 		}
 		return nil
-	case <-time.After(patience):
-		return errors.Join(fmt.Errorf("devfleet does not stop:\n%s", f.out), f.cmd.Process.Kill(), <-f.done)
+	case <-time.After(waitTimeout):
+		return errors.Join(fmt.Errorf("devfleet did not stop:\n%s", f.out), f.cmd.Process.Kill(), <-f.done)
 	}
 }
 
-// operator and tenant call the fleet's API.
-func (f *wholeFleet) operator(t *testing.T) *client.Client { return f.client(t, f.Token) }
-func (f *wholeFleet) tenant(t *testing.T) *client.Client   { return f.client(t, f.TenantToken) }
+// operator and tenant return API clients for those roles.
+func (f *devFleet) operator(t *testing.T) *client.Client { return f.client(t, f.Token) }
+func (f *devFleet) tenant(t *testing.T) *client.Client   { return f.client(t, f.TenantToken) }
 
-// client is one of the members at addrs; none means of all.
-func (f *wholeFleet) client(t *testing.T, token string, addrs ...string) *client.Client {
+// client returns an API client for the members at addrs, or for all members.
+func (f *devFleet) client(t *testing.T, token string, addrs ...string) *client.Client {
 	t.Helper()
 	if len(addrs) == 0 {
 		for _, m := range f.Members {
@@ -138,8 +138,8 @@ func (f *wholeFleet) client(t *testing.T, token string, addrs ...string) *client
 	return c
 }
 
-// setDNS replaces the records of one name and type in the customer's DNS; no value removes them.
-func (f *wholeFleet) setDNS(t *testing.T, name, kind string, values ...string) {
+// setDNS replaces a record set in the customer DNS. Empty values delete it.
+func (f *devFleet) setDNS(t *testing.T, name, kind string, values ...string) {
 	t.Helper()
 	c := devfleet.Control{Dir: f.dir}
 	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: name, Type: kind, Values: values}); err != nil {
@@ -147,13 +147,13 @@ func (f *wholeFleet) setDNS(t *testing.T, name, kind string, values ...string) {
 	}
 }
 
-// visitor makes requests to one host through one edge, as a browser does whose DNS answered with that edge.
-type visitor struct {
+// edgeClient sends requests for one host to one specific node, bypassing DNS.
+type edgeClient struct {
 	host, edge string
 	http       *http.Client
 }
 
-func newVisitor(t *testing.T, host fleet.HostName, edge string, roots *x509.CertPool) visitor {
+func newEdgeClient(t *testing.T, host fleet.HostName, edge string, roots *x509.CertPool) edgeClient {
 	t.Helper()
 	transport := &http.Transport{
 		DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -165,12 +165,12 @@ func newVisitor(t *testing.T, host fleet.HostName, edge string, roots *x509.Cert
 		},
 		TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true,
 	}
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return visitor{string(host), edge, &http.Client{Transport: transport, Timeout: 30 * time.Second, CheckRedirect: stay}}
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return edgeClient{string(host), edge, &http.Client{Transport: transport, Timeout: 30 * time.Second, CheckRedirect: noRedirect}}
 }
 
-// get asks for a path, by HTTPS at port 8443 or by HTTP at 8080.
-func (v visitor) get(ctx context.Context, scheme, path string) (status int, body string, err error) {
+// get requests a path over HTTPS on port 8443 or HTTP on port 8080.
+func (v edgeClient) get(ctx context.Context, scheme, path string) (status int, body string, err error) {
 	port := map[string]string{"https": "8443", "http": "8080"}[scheme]
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+"://"+net.JoinHostPort(v.host, port)+path, http.NoBody)
 	if err != nil {
@@ -187,33 +187,33 @@ func (v visitor) get(ctx context.Context, scheme, path string) (status int, body
 	return res.StatusCode, string(b), err
 }
 
-// wants holds the status of the answer to an HTTPS request.
-func (v visitor) wants(t *testing.T, status int, path string) {
+// expect checks the status of an HTTPS request.
+func (v edgeClient) expect(t *testing.T, status int, path string) {
 	t.Helper()
 	if got, body, err := v.get(t.Context(), "https", path); err != nil || got != status {
-		t.Errorf("%s at %s answered %d to %s, want %d: %v %.200s", v.host, v.edge, got, path, status, err, body)
+		t.Errorf("%s at %s returned %d for %s, want %d: %v %.200s", v.host, v.edge, got, path, status, err, body)
 	}
 }
 
-// attack is a textbook SQL injection; page tells events apart.
+// attack returns a path with a SQL injection. page identifies the attack in events.
 func attack(page string) string { return "/" + page + "?" + page + "=%27%20OR%201%3D1--" }
 
-// marker is a word that no other test uses.
+// marker returns a unique random word.
 func marker(kind string) string { return fmt.Sprintf("%s-%016x", kind, rand.Uint64()) }
 
-func pool(t *testing.T, file string) *x509.CertPool {
+func loadPool(t *testing.T, file string) *x509.CertPool {
 	t.Helper()
 	p := x509.NewCertPool()
 	if !p.AppendCertsFromPEM(read(t, file)) {
-		t.Fatalf("%s holds no certificate", file)
+		t.Fatalf("no certificates found in %s", file)
 	}
 	return p
 }
 
-// tenantPath is a path of the API below a tenant.
+// tenantPath returns an API path under a tenant.
 func tenantPath(t fleet.TenantID, rest string) string { return "/v1/tenants/" + string(t) + "/" + rest }
 
-// eventOf returns the event of an attack on a page, as far as a member has it.
+// eventOf returns the event of an attack on page, if the member has it.
 func eventOf(t *testing.T, c *client.Client, tenant fleet.TenantID, page string) (fleet.Event, bool) {
 	t.Helper()
 	all, err := client.All[fleet.Event](t.Context(), c, tenantPath(tenant, "events"), map[string][]string{"limit": {"100"}})

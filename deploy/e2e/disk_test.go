@@ -17,13 +17,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// flip inverts bytes in the middle of the first place where word is stored in a file.
+// flip inverts the first two bytes of the first occurrence of word in a file.
 func flip(t *testing.T, path, word string) {
 	t.Helper()
 	b := read(t, path)
 	i := bytes.Index(b, []byte(word))
 	if i < 0 {
-		t.Fatalf("%s does not hold %q", path, word)
+		t.Fatalf("%s does not contain %q", path, word)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -36,7 +36,7 @@ func flip(t *testing.T, path, word string) {
 	}
 }
 
-func TestADamagedLogIsRefusedAndLeftAsItIs(t *testing.T) {
+func TestCorruptLog_RejectedAndPreserved(t *testing.T) {
 	t.Parallel()
 	m := newMember(t, "m1")
 	m.initialize()
@@ -52,42 +52,42 @@ func TestADamagedLogIsRefusedAndLeftAsItIs(t *testing.T) {
 	segment := segments[0]
 
 	for _, tt := range []struct {
-		name   string
-		damage func(t *testing.T)
-		repair func(t *testing.T)
-		words  []string
+		name    string
+		corrupt func(t *testing.T)
+		repair  func(t *testing.T)
+		words   []string
 	}{
 		{
-			"bytes that flipped in the middle",
+			"corrupt entry in the middle",
 			func(t *testing.T) { flip(t, segment, "tenant-4") }, func(t *testing.T) { flip(t, segment, inverted("tenant-4")) },
 			[]string{filepath.Base(segment)},
 		},
 		{
-			"bytes that flipped at the end",
+			"corrupt last entry",
 			func(t *testing.T) { flip(t, segment, "tenant-8") }, func(t *testing.T) { flip(t, segment, inverted("tenant-8")) },
 			[]string{filepath.Base(segment)},
 		},
 		{
-			"a segment that is missing",
+			"missing segment",
 			func(t *testing.T) { move(t, segment, segment+".away") }, func(t *testing.T) { move(t, segment+".away", segment) }, nil,
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			m := *m
 			m.t = t
-			whole := read(t, segment)
-			tt.damage(t)
+			original := read(t, segment)
+			tt.corrupt(t)
 			words := append(tt.words, "write-ahead log of member m1 is corrupt", "move "+m.path("raft")+" aside", "fleetctl cluster remove m1", "controlplane join")
-			for range 2 { // it does not heal itself by forgetting
-				m.controlplane("run").says(t, fleet.ExitFailure, words...)
+			for range 2 { // a second start must not truncate the log and continue
+				m.controlplane("run").expectError(t, fleet.ExitFailure, words...)
 			}
 			tt.repair(t)
-			if !bytes.Equal(whole, read(t, segment)) {
-				t.Fatal("the refusal changed the log")
+			if !bytes.Equal(original, read(t, segment)) {
+				t.Fatal("the failed start modified the log")
 			}
 		})
 	}
-	t.Run("repaired, the member has all its state", func(t *testing.T) {
+	t.Run("state is intact after repair", func(t *testing.T) {
 		m := *m
 		m.t = t
 		m.start()
@@ -97,7 +97,7 @@ func TestADamagedLogIsRefusedAndLeftAsItIs(t *testing.T) {
 	})
 }
 
-// inverted is word as flip leaves it.
+// inverted returns word as modified by flip.
 func inverted(word string) string {
 	b := []byte(word)
 	b[0], b[1] = ^b[0], ^b[1]
@@ -111,7 +111,7 @@ func move(t *testing.T, from, to string) {
 	}
 }
 
-// smallDisk mounts a file system of the given size where the member's data will be.
+// smallDisk mounts a tmpfs of the given size as the member's data directory.
 func smallDisk(t *testing.T, m *member, megabytes int) {
 	t.Helper()
 	if err := os.Mkdir(m.data(), 0o700); err != nil {
@@ -127,7 +127,7 @@ func smallDisk(t *testing.T, m *member, megabytes int) {
 	})
 }
 
-// fill writes a file until the file system is full.
+// fill appends to a file until the file system is full.
 func fill(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -136,7 +136,7 @@ func fill(t *testing.T, path string) {
 	}
 	for chunk := make([]byte, 1<<20); len(chunk) > 0; {
 		if _, err = f.Write(chunk); err != nil {
-			chunk = chunk[:len(chunk)/2] // down to the last byte
+			chunk = chunk[:len(chunk)/2] // fill the last byte
 		}
 	}
 	_ = f.Close()
@@ -145,7 +145,7 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-func TestAFullDisk(t *testing.T) {
+func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("fills a segment of the write-ahead log")
@@ -158,18 +158,18 @@ func TestAFullDisk(t *testing.T) {
 	ballast := m.path("ballast")
 	fill(t, ballast)
 
-	// The segment was allocated ahead, so that writes go on until it is full.
-	o := m.writeUntilRefused()
-	t.Logf("%d rules were replaced, then: %v", len(o.gone), o.refusal)
-	if !errors.Is(o.refusal, fleet.ErrUnavailable) || len(o.gone) == 0 {
-		t.Errorf("after %d rules the refusal is %v, want unavailable", len(o.gone), o.refusal)
+	// The segment is preallocated, so writes succeed until it is full.
+	o := m.writeUntilRejected()
+	t.Logf("%d rules were replaced, then: %v", len(o.deleted), o.err)
+	if !errors.Is(o.err, fleet.ErrUnavailable) || len(o.deleted) == 0 {
+		t.Errorf("after %d rules: got %v, want ErrUnavailable", len(o.deleted), o.err)
 	}
-	await(t, "/readyz says why", func() bool {
+	await(t, "/readyz reports the full disk", func() bool {
 		status, body := m.ready()
 		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body, "no space left") && strings.Contains(body, "free the disk and restart")
 	})
-	m.fleetctl("tenant", "add", "late").says(t, fleet.ExitFailure)
-	check := m.fleetctl("cluster", "check") // it is for such times, so it needs no leader
+	m.fleetctl("tenant", "add", "late").expectError(t, fleet.ExitFailure)
+	check := m.fleetctl("cluster", "check") // must work without a leader
 	if check.code != fleet.ExitFailure || !strings.Contains(lineWith(check.stdout, "health of m1"), "no space left") || !strings.Contains(lineWith(check.stdout, "disk of m1"), "fail") {
 		t.Errorf("cluster check: exit code %d\n%s%s", check.code, check.stdout, check.stderr)
 	}
@@ -191,50 +191,50 @@ func TestAFullDisk(t *testing.T) {
 	}
 	for _, id := range o.present {
 		if !stored[id] {
-			t.Errorf("the creation of rule %s was acknowledged and is lost", id)
+			t.Errorf("acknowledged creation of rule %s was lost", id)
 		}
 	}
-	for _, id := range o.gone {
+	for _, id := range o.deleted {
 		if stored[id] {
-			t.Errorf("the deletion of rule %s was acknowledged and is lost", id)
+			t.Errorf("acknowledged deletion of rule %s was lost", id)
 		}
 	}
 	m.must("tenant", "add", "later")
 }
 
-// outcome is what a member answered to writes until it refused one.
-type outcome struct {
-	// present and gone are the rules whose creation and deletion were acknowledged last.
-	present, gone []fleet.RuleID
-	refusal       error
+// writeResult records the writes that a member acknowledged before it rejected one.
+type writeResult struct {
+	// present and deleted list the rules whose last acknowledged write was a creation or a deletion.
+	present, deleted []fleet.RuleID
+	err              error
 }
 
-// writeUntilRefused replaces rules, as large as they may be, until a write is not accepted.
-func (m *member) writeUntilRefused() (o outcome) {
+// writeUntilRejected replaces maximum-size rules until a write fails.
+func (m *member) writeUntilRejected() (o writeResult) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), 3*patience) // slow under the race detector
+	ctx, cancel := context.WithTimeout(m.t.Context(), 3*waitTimeout) // slow under the race detector
 	defer cancel()
 	var mu sync.Mutex
-	var owned sync.WaitGroup
+	var wg sync.WaitGroup
 	for w := range 16 {
-		owned.Go(func() {
-			held, gone, err := m.replaceRules(ctx, w)
+		wg.Go(func() {
+			present, deleted, err := m.replaceRules(ctx, w)
 			mu.Lock()
 			defer mu.Unlock()
-			o.present, o.gone = append(o.present, held...), append(o.gone, gone...)
-			if o.refusal == nil {
-				o.refusal = err
-				cancel() // whoever still waits for an answer does not count
+			o.present, o.deleted = append(o.present, present...), append(o.deleted, deleted...)
+			if o.err == nil {
+				o.err = err
+				cancel() // ignore writes that are still in flight
 			}
 		})
 	}
-	owned.Wait()
+	wg.Wait()
 	return o
 }
 
-// replaceRules adds a rule and deletes the one before, again and again. A rule whose fate an error leaves open is neither
-// held nor gone.
-func (m *member) replaceRules(ctx context.Context, writer int) (held, gone []fleet.RuleID, err error) {
+// replaceRules repeatedly adds a rule and deletes the previous one. A rule with an unknown outcome is in neither
+// result.
+func (m *member) replaceRules(ctx context.Context, writer int) (present, deleted []fleet.RuleID, err error) {
 	c := m.client()
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, AttackType: fleet.AttackSQLi, Pattern: strings.Repeat("a", fleet.MaxPatternLength), Comment: strings.Repeat("c", fleet.MaxCommentLength)}
 	for range 5 {
@@ -243,15 +243,15 @@ func (m *member) replaceRules(ctx context.Context, writer int) (held, gone []fle
 	for i := 0; ; i++ {
 		id := fleet.RuleID(fmt.Sprintf("r-%d-%d", writer, i))
 		if _, err := client.Post[fleet.Rule](ctx, c, "/v1/tenants/red/rules", client.RuleCreate{ID: id, Spec: spec}); err != nil {
-			return held, gone, err
+			return present, deleted, err
 		}
-		before := held
-		held = []fleet.RuleID{id}
+		before := present
+		present = []fleet.RuleID{id}
 		for _, old := range before {
 			if err := c.Do(ctx, http.MethodDelete, "/v1/tenants/red/rules/"+string(old), nil, nil, nil, client.IfMatchAny()); err != nil {
-				return held, gone, err
+				return present, deleted, err
 			}
-			gone = append(gone, old)
+			deleted = append(deleted, old)
 		}
 	}
 }

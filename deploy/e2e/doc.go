@@ -1,10 +1,9 @@
-// Package e2e holds tests of the programs from outside: what a person who makes a mistake sees, and that nothing is lost
-// or half done by it.
+// Package e2e contains black-box tests of the Edgefleet binaries. TestMain builds them once, and the tests run them on
+// loopback addresses and inspect exit codes, messages and the public API.
 //
-// With a whole fleet, by devfleet, it also holds what no package can alone: certificates by HTTP-01, convergence with one
-// transport or both blocked, and that what runs emits the metrics of the registry and no others.
+// Some tests check that operator mistakes produce useful errors and leave no partial state. Others start a fleet with
+// devfleet to cover behavior that spans packages, such as HTTP-01 issuance, convergence with blocked transports,
+// disaster recovery and the exported metrics. The runbook tests execute every command in RUNBOOK.md.
 //
-// It starts the real programs, built once by TestMain, on loopback addresses, and looks at exit codes, messages and the
-// public API. It owns no code that ships. Tests that need what the machine lacks (mounting a file system, port 53) say so
-// and are skipped.
+// Tests that need privileges, such as mounting a file system or binding port 53, are skipped without them.
 package e2e

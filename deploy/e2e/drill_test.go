@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// service starts a member again whenever it is killed, as systemd does, until the test ends.
+// service restarts a member whenever it is killed, like systemd, until the test ends.
 type service struct {
 	*member
 	mu    sync.Mutex
@@ -23,29 +23,29 @@ func supervise(t *testing.T, m *member) *service {
 	t.Helper()
 	s := &service{member: m}
 	m.log = &buffer{}
-	begin := func() {
+	start := func() {
 		m.cmd = program("controlplane", nil, "run", "--config", m.file())
 		m.cmd.Stdout, m.cmd.Stderr = m.log, m.log
 		if err := m.cmd.Start(); err != nil {
 			t.Error(err)
 		}
 	}
-	begin()
-	ended, stopping := make(chan struct{}), false
+	start()
+	done, stopping := make(chan struct{}), false
 	go func() {
-		defer close(ended)
+		defer close(done)
 		for {
 			err := m.cmd.Wait()
 			s.mu.Lock()
 			if stopping {
 				if err != nil {
-					t.Errorf("member %s ended: %v\n%s", m.id, err, m.log)
+					t.Errorf("member %s exited: %v\n%s", m.id, err, m.log)
 				}
 				s.mu.Unlock()
 				return
 			}
 			s.kills++
-			begin()
+			start()
 			s.mu.Unlock()
 		}
 	}()
@@ -57,19 +57,19 @@ func supervise(t *testing.T, m *member) *service {
 		if err != nil {
 			t.Error(err)
 		}
-		<-ended
+		<-done
 	})
 	return s
 }
 
-func (s *service) killed() int {
+func (s *service) killCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.kills
 }
 
-// region is a control plane of three members that take part in drills.
-func region(t *testing.T) []*service {
+// startDrillCluster starts three members in two regions with drills enabled.
+func startDrillCluster(t *testing.T) []*service {
 	t.Helper()
 	first := newMember(t, "m1")
 	first.configure("drills: true", "region: eu-west", "raft_timeout: 500ms", "backup: {destination: 'file://"+filepath.Join(first.dir, "backups")+"'}")
@@ -81,14 +81,14 @@ func region(t *testing.T) []*service {
 		m.configure("drills: true", "raft_timeout: 500ms", "region: "+region)
 		var token string
 		add := func(region string) {
-			await(t, "a join token is made", func() bool {
+			await(t, "a join token is created", func() bool {
 				r := first.fleetctl("cluster", "add", id, "--region", region)
 				token = strings.TrimSpace(r.stdout)
 				return r.code == 0
 			})
 		}
 		add("elsewhere")
-		m.controlplane("join", "--token", token, "--address", first.at(8440)).says(t, fleet.ExitFailure, "for a member of region elsewhere")
+		m.controlplane("join", "--token", token, "--address", first.at(8440)).expectError(t, fleet.ExitFailure, "for a member of region elsewhere")
 		add(region)
 		if r := m.controlplane("join", "--token", token, "--address", first.at(8440)); r.code != 0 {
 			t.Fatal(r.stderr)
@@ -110,12 +110,12 @@ func region(t *testing.T) []*service {
 
 const chapterDrills = "Drills"
 
-func TestDrillsLoseMembersAndNoWrite(t *testing.T) {
+func TestDrills_LoseNoWrites(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills members")
 	}
 	t.Parallel()
-	all := region(t)
+	all := startDrillCluster(t)
 	var addrs []string
 	for _, m := range all {
 		addrs = append(addrs, m.at(8440))
@@ -133,7 +133,7 @@ func TestDrillsLoseMembersAndNoWrite(t *testing.T) {
 	}
 	kills := func() (n int) {
 		for _, m := range all {
-			n += m.killed()
+			n += m.killCount()
 		}
 		return n
 	}
@@ -144,58 +144,58 @@ func TestDrillsLoseMembersAndNoWrite(t *testing.T) {
 		})
 		return s
 	}
-	book := openRunbook(t) // whose commands these are
+	book := openRunbook(t) // these commands come from the runbook
 	before := status()
-	book.take(chapterDrills, "fleetctl drill run leader-loss")
-	lost := drill("leader-loss", "--yes")
-	if lost.RTO <= 0 || lost.RPO != 0 || lost.Lost != 0 || lost.Acknowledged < 70 || !strings.HasPrefix(lost.Detail, "1 of 1") || kills() != 1 {
-		t.Errorf("%d killed, %+v", kills(), lost)
+	book.markExecuted(chapterDrills, "fleetctl drill run leader-loss")
+	leaderLoss := drill("leader-loss", "--yes")
+	if leaderLoss.RTO <= 0 || leaderLoss.RPO != 0 || leaderLoss.Lost != 0 || leaderLoss.Acknowledged < 70 || !strings.HasPrefix(leaderLoss.Detail, "1 of 1") || kills() != 1 {
+		t.Errorf("%d killed, %+v", kills(), leaderLoss)
 	}
 	s := status()
-	if s.Term <= before.Term { // who was elected may well be the one that was killed, and is back
-		t.Errorf("member %s was killed while it led, and term %d goes on", lost.Target, s.Term)
+	if s.Term <= before.Term { // the restarted member may have been re-elected
+		t.Errorf("leader %s was killed, but the term is still %d", leaderLoss.Target, s.Term)
 	}
-	book.take(chapterDrills, "fleetctl drill run region-loss --members m2")
-	gone := drill("region-loss", "--members", string(s.Leader), "--yes")
-	if gone.Target != string(s.Leader) || gone.Lost != 0 || gone.RPO != 0 || kills() != 2 {
-		t.Errorf("%d killed, %+v", kills(), gone)
+	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --members m2")
+	regionLoss := drill("region-loss", "--members", string(s.Leader), "--yes")
+	if regionLoss.Target != string(s.Leader) || regionLoss.Lost != 0 || regionLoss.RPO != 0 || kills() != 2 {
+		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
-	book.take(chapterDrills, "fleetctl drill run region-loss --region eu-east")
-	if gone = drill("region-loss", "--region", "eu-east", "--yes"); gone.Target != "m3" || gone.Lost != 0 || gone.RPO != 0 || kills() != 3 {
-		t.Errorf("%d killed, %+v", kills(), gone)
-	}
-	status()
-	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").says(t, fleet.ExitConflict, "1 of 3 voters would remain", "no majority")
-	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").says(t, fleet.ExitConflict, "without m1, m2, 1 of 3 voters would remain", "--lose-majority")
-	ctl("drill", "run", "region-loss", "--region", "nowhere", "--yes").says(t, fleet.ExitNotFound, "eu-east, eu-west")
-	book.take(chapterDrills, "fleetctl drill run region-loss --region eu-west --lose-majority")
-	if gone = drill("region-loss", "--region", "eu-west", "--lose-majority", "--yes"); gone.Target != "m1,m2" || gone.Lost != 0 || !strings.Contains(gone.Detail, "2 of 2") || kills() != 5 {
-		t.Errorf("%d killed, %+v", kills(), gone)
+	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --region eu-east")
+	if regionLoss = drill("region-loss", "--region", "eu-east", "--yes"); regionLoss.Target != "m3" || regionLoss.Lost != 0 || regionLoss.RPO != 0 || kills() != 3 {
+		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
 	status()
-	ctl("drill", "run", "region-loss", "--members", "m9", "--yes").says(t, fleet.ExitNotFound, "m9")
-	ctl("drill", "run", "region-loss", "--members", "m1").says(t, fleet.ExitUsage, "--yes")
-	book.take(chapterDrills, "fleetctl drill run restore")
+	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").expectError(t, fleet.ExitConflict, "1 of 3 voters would remain", "no majority")
+	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").expectError(t, fleet.ExitConflict, "without m1, m2, 1 of 3 voters would remain", "--lose-majority")
+	ctl("drill", "run", "region-loss", "--region", "nowhere", "--yes").expectError(t, fleet.ExitNotFound, "eu-east, eu-west")
+	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --region eu-west --lose-majority")
+	if regionLoss = drill("region-loss", "--region", "eu-west", "--lose-majority", "--yes"); regionLoss.Target != "m1,m2" || regionLoss.Lost != 0 || !strings.Contains(regionLoss.Detail, "2 of 2") || kills() != 5 {
+		t.Errorf("%d killed, %+v", kills(), regionLoss)
+	}
+	status()
+	ctl("drill", "run", "region-loss", "--members", "m9", "--yes").expectError(t, fleet.ExitNotFound, "m9")
+	ctl("drill", "run", "region-loss", "--members", "m1").expectError(t, fleet.ExitUsage, "--yes")
+	book.markExecuted(chapterDrills, "fleetctl drill run restore")
 	if restored := drill("restore"); restored.RTO <= 0 || restored.Detail == "" {
 		t.Errorf("%+v", restored)
 	}
 	if kills() != 5 {
-		t.Errorf("%d were killed by what kills nobody", kills())
+		t.Errorf("got %d kills after the restore drill, want 5", kills())
 	}
-	book.take(chapterDrills, "fleetctl drill list")
+	book.markExecuted(chapterDrills, "fleetctl drill list")
 	r := ctl("drill", "list")
 	if lines := strings.Split(strings.TrimSpace(r.stdout), "\n"); r.code != 0 || len(lines) != 6 || strings.Contains(r.stdout, "running") {
 		t.Errorf("%s %s", r.stdout, r.stderr)
 	}
-	if left := book.left[chapterDrills]; len(left) > 0 {
-		t.Errorf("nothing executes %q", left)
+	if left := book.pending[chapterDrills]; len(left) > 0 {
+		t.Errorf("runbook commands not executed: %q", left)
 	}
 }
 
-func TestAMemberThatTakesNoPartInDrillsIsNotKilled(t *testing.T) {
+func TestDrills_RequireOptIn(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	c.fleetctl("drill", "run", "leader-loss", "--yes").says(t, fleet.ExitConflict, "0 of 1 voters would remain")
+	c.fleetctl("drill", "run", "leader-loss", "--yes").expectError(t, fleet.ExitConflict, "0 of 1 voters would remain")
 	var d fleet.Drill
 	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil, client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// edge is an edge host that is not enrolled.
+// edge is a configured node that is not yet enrolled.
 type edge struct {
 	t       *testing.T
 	dir, ip string
@@ -41,7 +41,7 @@ dns_drain_delay: 0s
 	write(e.t, e.file(), edit(text, lines))
 }
 
-// run runs the supervisor, which has to end by itself.
+// run runs the supervisor and expects it to exit.
 func (e *edge) run(token string) result {
 	e.t.Helper()
 	return run(e.t, "edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())

@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// addHost protects a host of the demo tenant.
-func (f *wholeFleet) addHost(t *testing.T, name fleet.HostName, origin string) client.HostView {
+// addHost adds a host to the demo tenant.
+func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) client.HostView {
 	t.Helper()
 	in := client.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
 	h, err := client.Post[client.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts"), in)
@@ -22,8 +22,8 @@ func (f *wholeFleet) addHost(t *testing.T, name fleet.HostName, origin string) c
 	return h
 }
 
-// awaitHost waits until a host is as ok wants it.
-func (f *wholeFleet) awaitHost(t *testing.T, name fleet.HostName, what string, ok func(fleet.HostObserved) bool) fleet.HostObserved {
+// awaitHost waits until the host's observed state satisfies ok.
+func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok func(fleet.HostObserved) bool) fleet.HostObserved {
 	t.Helper()
 	c, path := f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name))
 	var last client.HostView
@@ -32,7 +32,7 @@ func (f *wholeFleet) awaitHost(t *testing.T, name fleet.HostName, what string, o
 			t.Logf("%s: %+v", name, last.Observed)
 		}
 	}()
-	await(t, fmt.Sprintf("%s is %s", name, what), func() bool {
+	await(t, fmt.Sprintf("%s is %s", name, state), func() bool {
 		h, err := client.Get[client.HostView](t.Context(), c, path, nil)
 		if err == nil {
 			last = h
@@ -42,9 +42,9 @@ func (f *wholeFleet) awaitHost(t *testing.T, name fleet.HostName, what string, o
 	return last.Observed
 }
 
-func active(o fleet.HostObserved) bool { return o.Status == fleet.StatusActive }
+func isActive(o fleet.HostObserved) bool { return o.Status == fleet.StatusActive }
 
-// record is the DNS record of a purpose that the owner of a host is asked to set.
+// record returns the host's required DNS record with the given purpose.
 func record(t *testing.T, h client.HostView, purpose string) fleet.Record {
 	t.Helper()
 	for _, r := range h.Records {
@@ -56,14 +56,14 @@ func record(t *testing.T, h client.HostView, purpose string) fleet.Record {
 	return fleet.Record{}
 }
 
-// visitors are one for each edge.
-func (f *wholeFleet) visitors(t *testing.T, host fleet.HostName) []visitor {
+// edgeClients returns one client per node.
+func (f *devFleet) edgeClients(t *testing.T, host fleet.HostName) []edgeClient {
 	t.Helper()
-	var vs []visitor
+	var clients []edgeClient
 	for _, e := range f.Edges {
-		vs = append(vs, newVisitor(t, host, e.Address, pool(t, f.ACMERoots)))
+		clients = append(clients, newEdgeClient(t, host, e.Address, loadPool(t, f.ACMERoots)))
 	}
-	return vs
+	return clients
 }
 
 func TestHTTP01(t *testing.T) {
@@ -73,15 +73,15 @@ func TestHTTP01(t *testing.T) {
 	h := f.addHost(t, name, f.Origin)
 	traffic := record(t, h, "traffic")
 	f.setDNS(t, traffic.Name, traffic.Type, traffic.Value)
-	o := f.awaitHost(t, name, "active", active)
+	o := f.awaitHost(t, name, "active", isActive)
 	if o.Challenge != fleet.ChallengeHTTP01 {
 		t.Errorf("challenge %q", o.Challenge)
 	}
-	vs := f.visitors(t, name)
-	if len(vs) < 2 {
-		t.Fatalf("%d edges", len(vs))
+	clients := f.edgeClients(t, name)
+	if len(clients) < 2 {
+		t.Fatalf("%d edges", len(clients))
 	}
-	for _, v := range vs {
+	for _, v := range clients {
 		if status, body, err := v.get(t.Context(), "https", "/hello"); err != nil || status != http.StatusOK || !strings.Contains(body, "origin of "+string(name)) {
 			t.Errorf("%s: %d %q %v", v.edge, status, body, err)
 		}
@@ -92,13 +92,13 @@ func TestHTTP01(t *testing.T) {
 			}
 		}
 	}
-	f.holdsAudit(t, name)
-	f.holdsEvents(t, name, vs)
+	f.checkAudit(t, name)
+	f.checkEvents(t, name, clients)
 }
 
-// holdsAudit looks for what happened to the host: claimed, a challenge published and withdrawn, a certificate committed.
-// The chain of all entries must hold, and no order of the host may be by DNS or fail.
-func (f *wholeFleet) holdsAudit(t *testing.T, name fleet.HostName) {
+// checkAudit verifies the audit chain and the host's entries: claim, challenge creation and deletion, and certificate
+// commit. Every order must use HTTP-01 and succeed.
+func (f *devFleet) checkAudit(t *testing.T, name fleet.HostName) {
 	t.Helper()
 	var entries []fleet.AuditEntry
 	for next := "0"; next != ""; {
@@ -129,21 +129,21 @@ func (f *wholeFleet) holdsAudit(t *testing.T, name fleet.HostName) {
 			i++
 		}
 		if i == len(rest) {
-			t.Fatalf("no %s in its place in the audit log of %s: %q", want, name, seen)
+			t.Fatalf("%s is missing or out of order in the audit log of %s: %q", want, name, seen)
 		}
-		if want != "challenge_delete" { // it is cleaned up before or after the certificate is committed
+		if want != "challenge_delete" { // may come before or after the certificate commit
 			rest = rest[i+1:]
 		}
 	}
 }
 
-// holdsEvents attacks through each edge and waits for the events.
-func (f *wholeFleet) holdsEvents(t *testing.T, name fleet.HostName, vs []visitor) {
+// checkEvents sends an attack through each node, waits for its event and marks it as a false positive.
+func (f *devFleet) checkEvents(t *testing.T, name fleet.HostName, clients []edgeClient) {
 	t.Helper()
 	c := f.tenant(t)
-	for i, v := range vs {
+	for i, v := range clients {
 		page := marker("http01")
-		v.wants(t, http.StatusForbidden, attack(page))
+		v.expect(t, http.StatusForbidden, attack(page))
 		var e fleet.Event
 		await(t, "the event of "+page, func() (ok bool) {
 			e, ok = eventOf(t, c, f.Tenant, page)
@@ -153,37 +153,37 @@ func (f *wholeFleet) holdsEvents(t *testing.T, name fleet.HostName, vs []visitor
 			t.Errorf("event %+v", e)
 		}
 		if out := f.must(t, "rule", "explain", "--curl", "curl 'https://"+string(name)+attack(page)+"'"); !strings.Contains(out, "blocked") || !strings.Contains(out, e.Rules[0].ID) {
-			t.Errorf("explained as %s", out)
+			t.Errorf("rule explain output: %s", out)
 		}
 		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, "is added") || !strings.Contains(out, "it takes out findings of") {
-			t.Errorf("mark-fp says %s", out)
+			t.Errorf("mark-fp output: %s", out)
 		}
-		await(t, "what was marked as harmless passes", func() bool {
+		await(t, "the false positive passes", func() bool {
 			status, _, err := v.get(t.Context(), "https", attack(page))
 			return err == nil && status == http.StatusOK
 		})
-		v.wants(t, http.StatusForbidden, attack(marker("http01")))
+		v.expect(t, http.StatusForbidden, attack(marker("http01")))
 	}
 }
 
-func TestWrongDNSIsExplainedAndCorrected(t *testing.T) {
+func TestHost_WrongDNSRecords(t *testing.T) {
 	t.Parallel()
 	f := sharedFleet(t)
 	const name fleet.HostName = "wrong.shop.example"
 	h := f.addHost(t, name, f.Origin)
 	cert, traffic := record(t, h, "certificate"), record(t, h, "traffic")
 	f.setDNS(t, cert.Name, cert.Type, "somewhere.example")
-	o := f.awaitHost(t, name, "told about both records", func(o fleet.HostObserved) bool {
+	o := f.awaitHost(t, name, "reporting both records", func(o fleet.HostObserved) bool {
 		return o.Ownership.Reason == fleet.ReasonDNSWrongTarget && o.Routing.Reason == fleet.ReasonDNSMissing
 	})
-	explains(t, o.Ownership, "set "+cert.Name+" CNAME "+cert.Value, "somewhere.example")
-	explains(t, o.Routing, "set "+traffic.Name+" CNAME "+traffic.Value, "no CNAME and no address")
+	checkCondition(t, o.Ownership, "set "+cert.Name+" CNAME "+cert.Value, "somewhere.example")
+	checkCondition(t, o.Routing, "set "+traffic.Name+" CNAME "+traffic.Value, "no CNAME and no address")
 	if o.Status != fleet.StatusPending || o.Phase != fleet.PhasePendingDNS || o.Challenge != "" {
 		t.Errorf("status %s, phase %s, challenge %q", o.Status, o.Phase, o.Challenge)
 	}
 	f.setDNS(t, traffic.Name, "A", "192.0.2.7")
-	o = f.awaitHost(t, name, "told about the address", func(o fleet.HostObserved) bool { return o.Routing.Reason == fleet.ReasonDNSWrongTarget })
-	explains(t, o.Routing, "set "+traffic.Name+" CNAME "+traffic.Value, "192.0.2.7")
+	o = f.awaitHost(t, name, "reporting the wrong address", func(o fleet.HostObserved) bool { return o.Routing.Reason == fleet.ReasonDNSWrongTarget })
+	checkCondition(t, o.Routing, "set "+traffic.Name+" CNAME "+traffic.Value, "192.0.2.7")
 
 	f.setDNS(t, traffic.Name, "A")
 	f.setDNS(t, traffic.Name, traffic.Type, traffic.Value)
@@ -191,18 +191,18 @@ func TestWrongDNSIsExplainedAndCorrected(t *testing.T) {
 	if _, err := client.Post[client.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name)+"/check"), nil); err != nil {
 		t.Error(err)
 	}
-	if o = f.awaitHost(t, name, "active", active); o.Challenge != fleet.ChallengeDNS01 || o.Ownership.Action+o.Routing.Action != "" {
+	if o = f.awaitHost(t, name, "active", isActive); o.Challenge != fleet.ChallengeDNS01 || o.Ownership.Action+o.Routing.Action != "" {
 		t.Errorf("%+v", o)
 	}
-	for _, v := range f.visitors(t, name) {
-		v.wants(t, http.StatusOK, "/")
+	for _, v := range f.edgeClients(t, name) {
+		v.expect(t, http.StatusOK, "/")
 	}
 }
 
-// explains holds what a condition tells a person against what to do and what is seen.
-func explains(t *testing.T, c fleet.Condition, action, seen string) {
+// checkCondition verifies the required action and the observation in a waiting condition.
+func checkCondition(t *testing.T, c fleet.Condition, action, observed string) {
 	t.Helper()
-	if c.Action != action || !strings.Contains(c.Message, seen) || c.State != fleet.ConditionWaiting || c.NextCheck.IsZero() {
-		t.Errorf("condition %+v; want action %q and a message with %q", c, action, seen)
+	if c.Action != action || !strings.Contains(c.Message, observed) || c.State != fleet.ConditionWaiting || c.NextCheck.IsZero() {
+		t.Errorf("condition %+v; want action %q and a message with %q", c, action, observed)
 	}
 }

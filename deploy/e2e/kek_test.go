@@ -18,8 +18,8 @@ import (
 
 const chapterRotate = "Rotate keys and tokens"
 
-// kek says which key-encryption keys the members have, as the cluster sees it; nothing while it cannot be asked.
-func (m *member) keks() client.KEKStatus {
+// kekStatus returns the cluster's KEK status, or the zero value if the API is unavailable.
+func (m *member) kekStatus() client.KEKStatus {
 	s, err := client.Get[client.KEKStatus](m.t.Context(), m.client(), "/v1/cluster/kek", nil)
 	if err != nil {
 		return client.KEKStatus{}
@@ -27,13 +27,13 @@ func (m *member) keks() client.KEKStatus {
 	return s
 }
 
-// all reports whether n members have exactly these keys.
-func all(s client.KEKStatus, n int, names ...string) bool {
+// allHaveKEKs reports whether there are n members and each has exactly the named keys.
+func allHaveKEKs(s client.KEKStatus, n int, names ...string) bool {
 	return len(s.Members) == n && !slices.ContainsFunc(s.Members, func(m client.KEKMember) bool { return !slices.Equal(m.Keys, names) })
 }
 
-// names are the keys that a list of the control plane shows, the oldest first.
-func names(out string) []string {
+// kekNames parses the output of controlplane kek and returns the key names, oldest first.
+func kekNames(out string) []string {
 	var all []string
 	for line := range strings.Lines(out) {
 		all = append([]string{strings.Fields(line)[0]}, all...)
@@ -41,44 +41,44 @@ func names(out string) []string {
 	return all
 }
 
-// keys rotates the key-encryption key of the three members, member by member.
-func (l *life) keys() {
-	r := l.on(chapterRotate, l.m1, l.m1.env())
+// rotateKEK rotates the key-encryption key of the three members, one member at a time.
+func (l *runbookEnv) rotateKEK() {
+	r := l.chapterOn(chapterRotate, l.m1, l.m1.env())
 	others := []*member{l.m2, l.m3}
-	old := names(r.does("controlplane kek list --file /etc/edgefleet/kek"))[0]
-	both := names(r.does("controlplane kek add --file /etc/edgefleet/kek"))
+	old := kekNames(r.mustRun("controlplane kek list --file /etc/edgefleet/kek"))[0]
+	both := kekNames(r.mustRun("controlplane kek add --file /etc/edgefleet/kek"))
 	if len(both) != 2 || both[0] != old {
-		l.t.Fatalf("the file has %q, %s was in it", both, old)
+		l.t.Fatalf("got keys %q, want %s and a new key", both, old)
 	}
 	newest := both[1]
 	l.escrow, l.oldKEK = string(read(l.t, l.m1.kek)), old
 	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict || !strings.Contains(res.stderr, "controlplane kek add") {
-		l.t.Errorf("no member has loaded it: %d %s", res.code, res.stderr)
+		l.t.Errorf("rotate before any member loaded the key: %d %s", res.code, res.stderr)
 	}
-	r.does("systemctl restart edgefleet-controlplane")
+	r.mustRun("systemctl restart edgefleet-controlplane")
 	await(l.t, "m1 has loaded both", func() bool {
-		s := l.m1.keks()
+		s := l.m1.kekStatus()
 		return len(s.Members) == 3 && slices.Equal(s.Members[0].Keys, both)
 	})
 	l.m1.must("cluster", "transfer-leader", "--to", "m1")
-	leads(l.t, l.m1)
+	awaitLeader(l.t, l.m1)
 	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict || !strings.Contains(res.stderr, newest+" is not on every member: m2, m3") {
-		l.t.Errorf("two members lack it: %d %s", res.code, res.stderr)
+		l.t.Errorf("rotate while two members lack the key: %d %s", res.code, res.stderr)
 	}
 	for _, m := range others {
 		write(l.t, m.kek, l.escrow)
 		m.stop()
 		m.launch()
 		await(l.t, m.id+" has loaded both", func() bool {
-			i := slices.IndexFunc(l.m1.keks().Members, func(k client.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
+			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k client.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
 			return i >= 0
 		})
 	}
-	r.says(r.does("fleetctl cluster kek show"), old+" seals; nothing waits")
-	r.says(r.does(`fleetctl cluster kek rotate --reason "yearly"`), newest+" seals")
-	await(l.t, "every secret is sealed anew", func() bool { s := l.m1.keks(); return s.ActiveKey == newest && s.Waiting == 0 })
-	r.does("fleetctl cluster snapshot save after-the-rotation.snapshot")
-	r.does("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
+	r.expectContains(r.mustRun("fleetctl cluster kek show"), old+" seals; nothing waits")
+	r.expectContains(r.mustRun(`fleetctl cluster kek rotate --reason "yearly"`), newest+" seals")
+	await(l.t, "every secret is re-encrypted", func() bool { s := l.m1.kekStatus(); return s.ActiveKey == newest && s.Waiting == 0 })
+	r.mustRun("fleetctl cluster snapshot save after-the-rotation.snapshot")
+	r.mustRun("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
 	for _, m := range others {
 		if res := run(l.t, "controlplane", nil, "kek", "drop", old, "--file", m.kek, "--yes"); res.code != fleet.ExitOK {
 			l.t.Fatal(res.stderr)
@@ -88,111 +88,114 @@ func (l *life) keys() {
 		m.stop()
 		m.launch()
 	}
-	await(l.t, "every member has the new key alone", func() bool { return all(l.m1.keks(), 3, newest) })
+	await(l.t, "every member has only the new key", func() bool { return allHaveKEKs(l.m1.kekStatus(), 3, newest) })
 	l.m1.must("tenant", "add", "rotated")
-	await(l.t, "the cluster opens its secrets", func() bool {
+	await(l.t, "the cluster decrypts its secrets", func() bool {
 		return strings.Contains(l.m1.fleetctl("cluster", "check").stdout, "opens the cluster's secrets")
 	})
 }
 
-// withoutTheOldKey holds that a backup of before the rotation needs the key of before, and says so.
-func (l *life) withoutTheOldKey() {
+// checkOldKEKRequired verifies that a backup from before the rotation needs the old key, and that the error names it.
+func (l *runbookEnv) checkOldKEKRequired() {
 	l.t.Helper()
 	snapshot := filepath.Join(l.dir, "edgefleet.snapshot")
 	res := l.m1.controlplane("init", "--from-snapshot", snapshot, "--recovery-key", filepath.Join(l.dir, "recovery.key"), "--yes")
 	if res.code != fleet.ExitDenied || !strings.Contains(res.stderr, l.oldKEK) || !strings.Contains(res.stderr, "from escrow") {
-		l.t.Errorf("without the key of before: %d %s", res.code, res.stderr)
+		l.t.Errorf("restore without the old key: %d %s", res.code, res.stderr)
 	}
 	if _, err := os.Stat(l.m1.data()); !os.IsNotExist(err) {
-		l.t.Errorf("a refused init left something behind: %v", err)
+		l.t.Errorf("failed init left a data directory: %v", err)
 	}
 	write(l.t, l.m1.kek, l.escrow)
 }
 
-func (d *disaster) kek(member string) string { return filepath.Join(d.dir, "config", member+".kek") }
+func (d *loadedFleet) kekFile(member string) string {
+	return filepath.Join(d.dir, "config", member+".kek")
+}
 
-func (d *disaster) keks() (s client.KEKStatus) {
+func (d *loadedFleet) kekStatus() (s client.KEKStatus) {
 	d.t.Helper()
-	_ = json.Unmarshal([]byte(run(d.t, "fleetctl", d.env(), "cluster", "kek", "show", "-o", "json").stdout), &s) // nothing while nobody leads
+	// empty while there is no leader
+	_ = json.Unmarshal([]byte(run(d.t, "fleetctl", d.env(), "cluster", "kek", "show", "-o", "json").stdout), &s)
 	return s
 }
 
-func (d *disaster) has(names ...string) {
+func (d *loadedFleet) awaitKEKs(names ...string) {
 	d.t.Helper()
-	await(d.t, "every member has "+strings.Join(names, " and "), func() bool { return all(d.keks(), 3, names...) })
+	await(d.t, "every member has "+strings.Join(names, " and "), func() bool { return allHaveKEKs(d.kekStatus(), 3, names...) })
 }
 
-func TestTheKeyEncryptionKeyIsRotatedWhileVisitorsCome(t *testing.T) {
+func TestKEK_RotationUnderTraffic(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
 	collector := newCollector(t)
-	d := newDisaster(t, "--otlp", collector.url)
-	s := d.watch(collector)
+	d := newLoadedFleet(t, "--otlp", collector.url)
+	s := d.startCapture(collector)
 	members := []string{"m1", "m2", "m3"}
 	dir := t.TempDir()
 	first, before, after, last := filepath.Join(dir, "first.snapshot"), filepath.Join(dir, "before.snapshot"), filepath.Join(dir, "after.snapshot"), filepath.Join(dir, "last.snapshot")
 	s.provision()
-	s.customers()
+	s.sendCustomerSecrets()
 	d.ctl("cluster", "snapshot", "save", first)
-	s.learn(first)
+	s.collect(first)
 	s.rekey()
 	d.ctl("cluster", "snapshot", "save", before)
-	s.learn(before)
-	both := names(d.must("kek", "add", "--file", d.kek("m1")).stdout)
+	s.collect(before)
+	both := kekNames(d.must("kek", "add", "--file", d.kekFile("m1")).stdout)
 	old, newest := both[0], both[1]
-	escrow := string(read(t, d.kek("m1")))
+	escrow := string(read(t, d.kekFile("m1")))
 	for _, m := range members {
-		write(t, d.kek(m), escrow)
+		write(t, d.kekFile(m), escrow)
 		d.do("kill", m)
 		d.do("start", m)
 		await(t, m+" has both keys", func() bool {
-			return slices.ContainsFunc(d.keks().Members, func(k client.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
+			return slices.ContainsFunc(d.kekStatus().Members, func(k client.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
 		})
 	}
-	d.has(both...)
+	d.awaitKEKs(both...)
 	d.ctl("cluster", "kek", "rotate")
-	await(t, "nothing waits", func() bool { k := d.keks(); return k.ActiveKey == newest && k.Waiting == 0 })
+	await(t, "every secret is re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
 
-	// Every member loses the old key, and all of them restart at once.
+	// Remove the old key from all members and restart them together.
 	for _, m := range members {
-		d.must("kek", "drop", old, "--file", d.kek(m), "--yes")
+		d.must("kek", "drop", old, "--file", d.kekFile(m), "--yes")
 	}
 	d.do("kill", members...)
 	d.do("start", members...)
-	d.has(newest)
+	d.awaitKEKs(newest)
 	d.ctl("cluster", "snapshot", "save", after)
-	d.opens(after, d.kek("m1"))
-	s.learn(after)
-	d.followed(0) // nodes take what members sign and derive now
+	d.checkDecrypts(after, d.kekFile("m1"))
+	s.collect(after)
+	d.checkPropagation(0) // nodes must accept manifests and keys from the re-encrypted secrets
 
-	// A backup of before needs the old key, and says which one.
+	// An older backup needs the old key, and the error names it.
 	restore := []string{"cluster", "snapshot", "restore", before, "--recovery-key", d.recovery, "--yes"}
 	if r := run(t, "fleetctl", d.env(), restore...); r.code != fleet.ExitDenied || !strings.Contains(r.stderr, old) || !strings.Contains(r.stderr, "from escrow") {
 		t.Errorf("without the old key: %d %s", r.code, r.stderr)
 	}
 	for _, m := range members {
-		write(t, d.kek(m), escrow)
+		write(t, d.kekFile(m), escrow)
 	}
 	d.do("kill", members...)
 	d.do("start", members...)
-	d.has(both...)
+	d.awaitKEKs(both...)
 	d.ctl(restore...)
-	d.followed(1)
-	await(t, "what the backup brought is sealed anew", func() bool { k := d.keks(); return k.ActiveKey == newest && k.Waiting == 0 })
-	d.noticed()
+	d.checkPropagation(1)
+	await(t, "the restored secrets are re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
+	d.checkTraffic()
 
-	// Whatever was lost, rotated and brought back: no secret lies where none may be.
+	// After the failures, rotation and restore, no secret may have leaked.
 	s.restartNode(t, "n1")
-	s.transfer()
-	d.followed(1)
+	s.transferZone()
+	d.checkPropagation(1)
 	d.ctl("cluster", "snapshot", "save", last)
-	s.learn(last)
+	s.collect(last)
 	s.scan()
 }
 
-// opens opens every secret of a snapshot by the keys of a file.
-func (d *disaster) opens(snapshot, file string) {
+// checkDecrypts verifies that the keys in file decrypt every secret in a snapshot.
+func (d *loadedFleet) checkDecrypts(snapshot, file string) {
 	d.t.Helper()
 	kek, err := keyring.LoadKEK(file)
 	if err != nil {
@@ -205,7 +208,7 @@ func (d *disaster) opens(snapshot, file string) {
 	v := loaded.State.Read()
 	certificates, entries := slices.Collect(v.Certificates()), v.EntriesBelow("")
 	if len(certificates) == 0 || len(entries) == 0 {
-		d.t.Errorf("%d certificates, %d values of the ACME account: there is nothing to open", len(certificates), len(entries))
+		d.t.Errorf("got %d certificates and %d ACME account entries, want at least one of each", len(certificates), len(entries))
 	}
 	for _, c := range certificates {
 		if _, err := kek.Open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation)); err != nil {
@@ -222,9 +225,9 @@ func (d *disaster) opens(snapshot, file string) {
 	}
 }
 
-func TestAMemberThatComesAfterARotationNeedsTheNewKeyAlone(t *testing.T) {
+func TestKEK_JoinAfterRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("three members take a while")
+		t.Skip("starts three members")
 	}
 	t.Parallel()
 	m1 := newMember(t, "m1")
@@ -236,7 +239,7 @@ func TestAMemberThatComesAfterARotationNeedsTheNewKeyAlone(t *testing.T) {
 		if r.code != fleet.ExitOK {
 			t.Fatal(r.stderr)
 		}
-		return names(r.stdout)
+		return kekNames(r.stdout)
 	}
 	both := kek("add")
 	m1.start()
@@ -255,19 +258,19 @@ func TestAMemberThatComesAfterARotationNeedsTheNewKeyAlone(t *testing.T) {
 		m.launch()
 		return m
 	}
-	// The log that it receives begins with secrets that the old key sealed.
+	// The replicated log starts with secrets that were encrypted with the old key.
 	m2 := join("m2", string(read(t, m1.kek)))
-	await(t, "m2 has opened the secrets", func() bool {
-		s := m1.keks()
+	await(t, "m2 has decrypted the secrets", func() bool {
+		s := m1.kekStatus()
 		return len(s.Members) == 2 && slices.Equal(s.Members[1].Keys, both[1:]) && m2.running()
 	})
 	m3 := join("m3", first)
-	await(t, "m3 ends", func() bool { return !m3.running() })
+	await(t, "m3 exits", func() bool { return !m3.running() })
 	if err := m3.cmd.Wait(); err == nil || !strings.Contains(m3.log.String(), "does not open the secrets of cluster") || !strings.Contains(m3.log.String(), both[1]+" seals") {
-		t.Errorf("m3 ended with %v: %s", err, m3.log)
+		t.Errorf("m3 exited with %v: %s", err, m3.log)
 	}
 	if r := m1.fleetctl("cluster", "kek", "rotate"); r.code != fleet.ExitConflict {
-		t.Errorf("rotated to the key that seals: %d %s", r.code, r.stderr)
+		t.Errorf("rotate to the active key: %d %s", r.code, r.stderr)
 	}
 	for word, args := range map[string][]string{"never dropped": {both[1], "--yes"}, "holds no key": {both[0], "--yes"}, "say --yes": {both[1]}} {
 		r := run(t, "controlplane", nil, append([]string{"kek", "drop", "--file", m1.kek}, args...)...)
@@ -275,35 +278,35 @@ func TestAMemberThatComesAfterARotationNeedsTheNewKeyAlone(t *testing.T) {
 			t.Errorf("drop %q: %d %s", args, r.code, r.stderr)
 		}
 	}
-	run(t, "controlplane", nil, "kek", "drop", "--file", m1.kek).says(t, fleet.ExitUsage, "kek list")
+	run(t, "controlplane", nil, "kek", "drop", "--file", m1.kek).expectError(t, fleet.ExitUsage, "kek list")
 }
 
-func TestAMemberThatWasAwayDuringARotationNeedsTheNewKeyAlone(t *testing.T) {
+func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("two members take a while")
+		t.Skip("starts two members")
 	}
 	t.Parallel()
 	m1, m2 := newMember(t, "m1"), newMember(t, "m2")
 	m1.initialize()
 	m1.start()
 	write(t, m2.kek, string(read(t, m1.kek)))
-	m2.configure("raft_timeout: 500ms\nnonvoter: true") // m1 goes on without it
+	m2.configure("raft_timeout: 500ms\nnonvoter: true") // m1 keeps a quorum without it
 	if r := m2.controlplane("join", "--address", m1.at(8440), "--token", m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
 		t.Fatal(r.stderr)
 	}
 	has := func(names ...string) func() bool {
-		return func() bool { s := m1.keks(); return m2.running() && all(s, 2, names...) }
+		return func() bool { s := m1.kekStatus(); return m2.running() && allHaveKEKs(s, 2, names...) }
 	}
 	m2.launch()
-	old := m1.keks().ActiveKey
-	await(t, "m2 has opened the secrets", has(old))
+	old := m1.kekStatus().ActiveKey
+	await(t, "m2 has decrypted the secrets", has(old))
 	m2.stop()
-	away := filepath.Join(t.TempDir(), "away")
-	if err := os.CopyFS(away, os.DirFS(m2.data())); err != nil {
+	stale := filepath.Join(t.TempDir(), "away")
+	if err := os.CopyFS(stale, os.DirFS(m2.data())); err != nil {
 		t.Fatal(err)
 	}
 
-	both := names(run(t, "controlplane", nil, "kek", "add", "--file", m1.kek).stdout)
+	both := kekNames(run(t, "controlplane", nil, "kek", "add", "--file", m1.kek).stdout)
 	write(t, m2.kek, string(read(t, m1.kek)))
 	m1.stop()
 	m1.start()
@@ -318,10 +321,10 @@ func TestAMemberThatWasAwayDuringARotationNeedsTheNewKeyAlone(t *testing.T) {
 	}
 	m1.start()
 
-	// What m2 has on its disk is from before: it knows of nothing that the new key seals.
-	if err := errors.Join(os.RemoveAll(m2.data()), os.CopyFS(m2.data(), os.DirFS(away))); err != nil {
+	// Reset m2's disk to before the rotation, so that it has nothing encrypted with the new key.
+	if err := errors.Join(os.RemoveAll(m2.data()), os.CopyFS(m2.data(), os.DirFS(stale))); err != nil {
 		t.Fatal(err)
 	}
 	m2.launch()
-	await(t, "m2 has opened the secrets with the new key", has(both[1]))
+	await(t, "m2 has decrypted the secrets with the new key", has(both[1]))
 }

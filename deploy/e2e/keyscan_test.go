@@ -19,55 +19,55 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// places are the only ones where a secret may be. What is not needed here any more fails the test.
-var places = []keyscan.Allowed{
-	{Path: "config/m*.kek", Classes: []string{classKEK}, Reason: "the file that kek_file names: each member's copy, 0600, not in the data directory"},
-	{Path: "config/secondary.key", Classes: []string{classTSIG}, Reason: "the file that tsig_key_file names"},
-	{Path: "config/n*.token", Classes: []string{classJoinToken}, Reason: "the file that join_token_file names: it is good for one node, once, for 15 minutes"},
-	{Path: "data/m*/identity/*.key", Classes: []string{classMember}, Reason: "a member's own identity, 0600: it must start alone"},
-	{Path: "data/m1/operator.token", Classes: []string{classAPIToken}, Reason: "the first operator token, which init wrote for people to take away, 0600"},
-	{Path: "releases/signer.key", Classes: []string{classSigner}, Reason: "the key of the person who releases, in a fleet that is there to be tried, 0600"},
-	{Path: "data/m1/recovery.key", Classes: []string{classRecovery}, Reason: "the recovery key, which init wrote for people to take offline, 0600"},
-	{Path: "data/n*/identity/*.key", Classes: []string{classNode}, Reason: "a node's own identity, 0600: it must start alone; a stolen disk means revoke and rekey"},
-	{Path: "pebble/*", Classes: []string{keyscan.Unnamed}, Reason: "the test authority's own files; it is not ours"},
+// allowedSecrets lists the only locations where secrets may appear. An unused entry fails the test.
+var allowedSecrets = []keyscan.Allowed{
+	{Path: "config/m*.kek", Classes: []string{classKEK}, Reason: "kek_file: each member's copy, mode 0600, outside the data directory"},
+	{Path: "config/secondary.key", Classes: []string{classTSIG}, Reason: "tsig_key_file"},
+	{Path: "config/n*.token", Classes: []string{classJoinToken}, Reason: "join_token_file: single use, valid for 15 minutes"},
+	{Path: "data/m*/identity/*.key", Classes: []string{classMember}, Reason: "member identity, mode 0600: needed to start unattended"},
+	{Path: "data/m1/operator.token", Classes: []string{classAPIToken}, Reason: "initial operator token, written by init for the operator to remove, mode 0600"},
+	{Path: "releases/signer.key", Classes: []string{classSigner}, Reason: "release signing key of the development fleet, mode 0600"},
+	{Path: "data/m1/recovery.key", Classes: []string{classRecovery}, Reason: "recovery key, written by init for the operator to take offline, mode 0600"},
+	{Path: "data/n*/identity/*.key", Classes: []string{classNode}, Reason: "node identity, mode 0600: needed to start unattended; revoke and rekey if the disk is stolen"},
+	{Path: "pebble/*", Classes: []string{keyscan.Unnamed}, Reason: "files of the test CA"},
 }
 
-// watch begins to capture what leaves the processes of a fleet that pushes to the collector.
-func (d *disaster) watch(c *collector) *secrets {
+// startCapture starts capturing the NATS traffic and telemetry of a fleet that exports to c.
+func (d *loadedFleet) startCapture(c *collector) *secrets {
 	d.t.Helper()
 	cluster, err := client.Get[client.ClusterStatus](d.t.Context(), d.operator(d.t), "/v1/cluster", nil)
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	return &secrets{
-		disaster: d, collector: c, tap: newTap(d.t, d.wholeFleet, d.data("m1"), cluster.ID),
+		loadedFleet: d, collector: c, tap: newTap(d.t, d.devFleet, d.data("m1"), cluster.ID),
 		seen: map[string]bool{}, counts: map[string]int{}, captured: map[string][]byte{},
 	}
 }
 
-// scan looks for every secret in every file, log, message, trace and answer.
+// scan searches every file, log, message, trace and API response for all known secrets.
 func (s *secrets) scan() {
 	s.t.Helper()
 	for _, class := range secretClasses {
 		if s.counts[class] == 0 {
-			s.t.Errorf("the fleet had no %s to look for", class)
+			s.t.Errorf("no %s to search for", class)
 		}
 	}
 	s.t.Logf("secrets: %v", s.counts)
-	s.hears()
+	s.awaitCaptures()
 	s.ctl("incident", "open", "the shop is slow", "--severity", "high", "--affects", string(s.Tenant), "--reason", "ticket 9")
-	await(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.heard("n") && s.receiver.heard("in-") })
-	await(s.t, "a scheduled backup was made", func() bool {
-		made, err := filepath.Glob(filepath.Join(s.dir, "backups", "*"))
-		return err == nil && len(made) > 0
+	await(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.received("n") && s.receiver.received("in-") })
+	await(s.t, "a scheduled backup exists", func() bool {
+		backups, err := filepath.Glob(filepath.Join(s.dir, "backups", "*"))
+		return err == nil && len(backups) > 0
 	})
-	s.readsEverything()
-	leaks, unused := keyscan.Filter(s.search(), places)
+	s.readAllEndpoints()
+	leaks, unused := keyscan.Filter(s.search(), allowedSecrets)
 	for _, l := range leaks {
-		s.t.Errorf("a secret lies where none may be: %v", l)
+		s.t.Errorf("leaked secret: %v", l)
 	}
 	for _, a := range unused {
-		s.t.Errorf("%s is allowed to have %q (%s), and has not: take it out of the table", a.Path, a.Classes, a.Reason)
+		s.t.Errorf("unused allowlist entry %s for %q (%s): remove it", a.Path, a.Classes, a.Reason)
 	}
 }
 
@@ -88,20 +88,20 @@ func (s *secrets) search() []keyscan.Finding {
 	for name, b := range s.collector.all() {
 		s.captured["otlp "+name] = b
 	}
-	messages, _ := s.tap.heard()
+	messages, _ := s.tap.captured()
 	s.captured["nats"] = messages
 	for _, name := range slices.Sorted(maps.Keys(s.captured)) {
 		read += int64(len(s.captured[name]))
 		found = append(found, scanner.Bytes(name, s.captured[name])...)
 	}
-	s.t.Logf("%d bytes were read", read)
+	s.t.Logf("scanned %d bytes", read)
 	return found
 }
 
-// hears waits until the captures have what they are for.
-func (s *secrets) hears() {
+// awaitCaptures waits until every kind of message and telemetry has been captured.
+func (s *secrets) awaitCaptures() {
 	s.t.Helper()
-	// Small bundles come with their heads. This one is too large for that, so that nodes ask for a blob whatever happened before.
+	// Small bundles are inlined with their manifests. This one is too large for that, so nodes must fetch a blob.
 	large := fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("blocked ", 8<<10)}}
 	if _, err := client.Post[fleet.Rule](s.t.Context(), s.operator(s.t), tenantPath(s.Tenant, "rules"), client.RuleCreate{Spec: large}); err != nil {
 		s.t.Fatal(err)
@@ -113,7 +113,7 @@ func (s *secrets) hears() {
 		}
 	}()
 	await(s.t, "messages of every kind were captured", func() bool {
-		_, kinds = s.tap.heard()
+		_, kinds = s.tap.captured()
 		return !slices.ContainsFunc([]string{"hd", "poll", "blob", "st", "ev", "_INBOX"}, func(k string) bool { return kinds[k] == 0 })
 	})
 	await(s.t, "traces and metrics were pushed", func() bool {
@@ -121,47 +121,47 @@ func (s *secrets) hears() {
 	})
 }
 
-// unread are the reads of the API that are left out.
-var unread = map[string]string{
-	"/v1/approvals/{id}":                               "there is no approval",
-	"/v1/cluster/audit/segments/{digest}":              "there are no segments yet; their files are scanned",
-	"/v1/cluster/events/inventory":                     "for members; it has numbers alone",
-	"/v1/cluster/events/part":                          "for members; it has what the list of events has",
-	"/v1/drills/{id}":                                  "there was no drill",
+// skippedEndpoints lists the GET endpoints that are not scanned, with the reason.
+var skippedEndpoints = map[string]string{
+	"/v1/approvals/{id}":                               "no approvals exist",
+	"/v1/cluster/audit/segments/{digest}":              "no segments exist yet; their files are scanned",
+	"/v1/cluster/events/inventory":                     "internal; only counts",
+	"/v1/cluster/events/part":                          "internal; same content as the event list",
+	"/v1/drills/{id}":                                  "no drills exist",
 	"/v1/edge/blobs/{digest}":                          "for nodes; the same bytes are captured on the bus",
-	"/v1/tenants/{tenant}/events:tail":                 "it does not end; it has what the list has",
+	"/v1/tenants/{tenant}/events:tail":                 "endless stream; same content as the event list",
 	"/v1/tenants/{tenant}/users/{id}":                  "there are no users",
 	"/v1/users/{id}":                                   "there are no users",
-	"/v1/cluster/stats":                                "for members",
-	"/v1/cluster/releases/{digest}":                    "for members; a managed rule set is public",
+	"/v1/cluster/stats":                                "internal",
+	"/v1/cluster/releases/{digest}":                    "internal; managed rules are public",
 	"/v1/rulesets/{version}":                           "there are no managed rule sets",
-	"/v1/tenants/{tenant}/iplists/check":               "it has what the lists have",
+	"/v1/tenants/{tenant}/iplists/check":               "same content as the lists",
 	"/v1/tenants/{tenant}/iplists/feeds/{id}":          "there are no feeds",
 	"/v1/tenants/{tenant}/iplists/feeds/{id}/prefixes": "there are no feeds",
-	"/v1/tenants/{tenant}/ruleset/versions/{version}":  "it has what the list of rules has",
+	"/v1/tenants/{tenant}/ruleset/versions/{version}":  "same content as the rule list",
 	"/v1/tenants/{tenant}/triggers/{id}":               "there are no triggers",
-	"/v1/cluster/audit/inventory":                      "for members",
-	"/v1/cluster/release-files":                        "for members; it has digests alone",
-	"/v1/cluster/release-files/{digest}":               "for members; programs are public",
-	"/v1/edge/releases/{digest}":                       "for nodes; programs are public",
-	"/v1/edge/updates/{name}":                          "for nodes; signed lists of programs are public",
+	"/v1/cluster/audit/inventory":                      "internal",
+	"/v1/cluster/release-files":                        "internal; only digests",
+	"/v1/cluster/release-files/{digest}":               "internal; binaries are public",
+	"/v1/edge/releases/{digest}":                       "for nodes; binaries are public",
+	"/v1/edge/updates/{name}":                          "for nodes; signed release metadata is public",
 	"/v1/release-files/{digest}":                       "there are no releases",
 	"/v1/releases/repository":                          "nothing was published",
 	"/v1/rollouts/{id}":                                "there was no rollout",
 	"/v1/incidents/{id}":                               "there was no incident",
 }
 
-var parameter = regexp.MustCompile(`/\{[a-z]+\}`)
+var pathParameter = regexp.MustCompile(`/\{[a-z]+\}`)
 
-// readsEverything asks the API for all that its description names, as the operator, and remembers the answers.
-func (s *secrets) readsEverything() {
+// readAllEndpoints captures the operator's response from every GET endpoint in the OpenAPI description.
+func (s *secrets) readAllEndpoints() {
 	s.t.Helper()
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool(s.t, s.CACert), MinVersion: tls.VersionTLS13}}
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: loadPool(s.t, s.CACert), MinVersion: tls.VersionTLS13}}
 	defer transport.CloseIdleConnections()
-	c := &http.Client{Transport: transport, Timeout: patience}
+	c := &http.Client{Transport: transport, Timeout: waitTimeout}
 	get := func(path string) (int, []byte) {
-		status, b := s.answer(s.t.Context(), s.t, c, s.Token, path)
-		s.remember("GET "+path, b)
+		status, b := s.rawGet(s.t.Context(), s.t, c, s.Token, path)
+		s.capture("GET "+path, b)
 		return status, b
 	}
 	_, b := get("/v1/openapi.json")
@@ -171,31 +171,31 @@ func (s *secrets) readsEverything() {
 	if err := json.NewDecoder(strings.NewReader(string(b))).Decode(&description); err != nil {
 		s.t.Fatal(err)
 	}
-	var left []string
+	var skipped []string
 	for _, template := range slices.Sorted(maps.Keys(description.Paths)) {
 		if _, ok := description.Paths[template]["get"]; !ok {
 			continue
 		}
-		if _, ok := unread[template]; ok {
-			left = append(left, template)
+		if _, ok := skippedEndpoints[template]; ok {
+			skipped = append(skipped, template)
 			continue
 		}
-		path := strings.NewReplacer("{tenant}", string(s.Tenant), "{host}", string(s.own)).Replace(template)
-		if at := parameter.FindStringIndex(path); at != nil {
+		path := strings.NewReplacer("{tenant}", string(s.Tenant), "{host}", string(s.uploadedHost)).Replace(template)
+		if at := pathParameter.FindStringIndex(path); at != nil {
 			_, b := get(path[:at[0]])
-			path = path[:at[0]] + "/" + first(b, path[at[0]+2:at[1]-1]) + path[at[1]:]
+			path = path[:at[0]] + "/" + firstID(b, path[at[0]+2:at[1]-1]) + path[at[1]:]
 		}
 		if status, b := get(path); status != http.StatusOK {
-			s.t.Errorf("GET %s: %d %.300s; say in the table why it is not read", path, status, b)
+			s.t.Errorf("GET %s: %d %.300s; add it to skippedEndpoints if it cannot be read", path, status, b)
 		}
 	}
-	if diff := cmp.Diff(slices.Sorted(maps.Keys(unread)), left); diff != "" {
-		s.t.Errorf("the table of what is not read: %s", diff)
+	if diff := cmp.Diff(slices.Sorted(maps.Keys(skippedEndpoints)), skipped); diff != "" {
+		s.t.Errorf("skippedEndpoints does not match the API: %s", diff)
 	}
 }
 
-// first is what the first object of a list, one of kind, is called in paths.
-func first(list []byte, kind string) string {
+// firstID returns the path identifier of the first item in a list of objects of the given kind.
+func firstID(list []byte, kind string) string {
 	var page struct {
 		Items []map[string]any `json:"items"`
 	}
@@ -210,14 +210,14 @@ func first(list []byte, kind string) string {
 	return "none"
 }
 
-// restartNode starts one edge again, and waits until it serves.
+// restartNode restarts a node and waits until all nodes serve.
 func (s *secrets) restartNode(t *testing.T, node fleet.NodeID) {
 	t.Helper()
 	s.do("kill", string(node))
 	s.do("start", string(node))
 	for i, e := range s.Edges {
 		await(t, e.ID+" serves", func() bool {
-			status, _, err := s.visitors[i].get(t.Context(), "https", "/")
+			status, _, err := s.clients[i].get(t.Context(), "https", "/")
 			return err == nil && status == http.StatusOK
 		})
 	}

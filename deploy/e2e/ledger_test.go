@@ -16,26 +16,26 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// attackers attack through every edge until stop.
+// attackers sends attacks through every node until stop is called.
 type attackers struct {
 	stop func()
 
 	mu sync.Mutex
-	// pages are those whose attacks were answered.
+	// pages lists the pages of the attacks that were blocked.
 	pages []string
 }
 
-func (d *disaster) attack() *attackers {
+func (d *loadedFleet) startAttacks() *attackers {
 	ctx, cancel := context.WithCancel(d.t.Context())
 	var done sync.WaitGroup
 	a := &attackers{stop: func() { cancel(); done.Wait() }}
-	for i, v := range d.visitors {
+	for i, v := range d.clients {
 		done.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				page := fmt.Sprintf("p%d-%05d", i, n)
 				status, _, err := v.get(context.WithoutCancel(ctx), "https", attack(page))
 				if err != nil || status != http.StatusForbidden {
-					d.t.Errorf("%s answered %d to an attack: %v", v.edge, status, err)
+					d.t.Errorf("%s returned %d for an attack: %v", v.edge, status, err)
 					continue
 				}
 				a.mu.Lock()
@@ -48,19 +48,19 @@ func (d *disaster) attack() *attackers {
 	return a
 }
 
-func (a *attackers) sofar() []string {
+func (a *attackers) blockedPages() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.pages)
 }
 
-// hold waits until every member by itself has the event of every page, and holds that none has one twice.
-func (d *disaster) hold(pages []string) {
+// awaitEvents waits until each member stores an event for every page, and checks for duplicates.
+func (d *loadedFleet) awaitEvents(pages []string) {
 	d.t.Helper()
 	for _, m := range d.Members {
-		alone, missing := d.client(d.t, d.TenantToken, m.API), pages
-		ok := within(d.t, func() bool {
-			all, err := client.All[fleet.Event](d.t.Context(), alone, tenantPath(d.Tenant, "events"), map[string][]string{"limit": {"100"}})
+		memberClient, missing := d.client(d.t, d.TenantToken, m.API), pages
+		ok := eventually(d.t, func() bool {
+			all, err := client.All[fleet.Event](d.t.Context(), memberClient, tenantPath(d.Tenant, "events"), map[string][]string{"limit": {"100"}})
 			if err != nil {
 				return false
 			}
@@ -74,17 +74,17 @@ func (d *disaster) hold(pages []string) {
 			return len(missing) == 0
 		})
 		if !ok {
-			d.t.Fatalf("%s lacks %d events of %d: %.5q", m.ID, len(missing), len(pages), missing)
+			d.t.Fatalf("%s is missing %d of %d events: %.5q", m.ID, len(missing), len(pages), missing)
 		}
 	}
 }
 
-func TestEventsAddUpWhoeverIsKilled(t *testing.T) {
+func TestEvents_SurviveMemberLoss(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
-	d := newDisaster(t)
-	a := d.attack()
+	d := newLoadedFleet(t)
+	a := d.startAttacks()
 	for _, m := range d.Members {
 		d.do("kill", m.ID)
 		if m.ID != "m1" {
@@ -95,16 +95,16 @@ func TestEventsAddUpWhoeverIsKilled(t *testing.T) {
 			}
 		}
 		d.do("start", m.ID)
-		d.hold(a.sofar()) // until then an event may be with two of the three, which must not both lose it
+		d.awaitEvents(a.blockedPages()) // until then an event may be on only two members, which must not both be wiped
 	}
 	a.stop()
-	pages := a.sofar()
+	pages := a.blockedPages()
 	if len(pages) < 100 {
-		t.Fatalf("%d attacks in all", len(pages))
+		t.Fatalf("got %d attacks, want at least 100", len(pages))
 	}
-	d.hold(pages)
+	d.awaitEvents(pages)
 	var accounts []fleet.EventLedger
-	await(t, "nothing is on its way", func() bool {
+	await(t, "no events are spooled", func() bool {
 		var err error
 		accounts, err = client.All[fleet.EventLedger](t.Context(), d.tenant(t), "/v1/events/ledger", map[string][]string{"tenant": {string(d.Tenant)}})
 		return err == nil && !slices.ContainsFunc(accounts, func(a fleet.EventLedger) bool { return a.Spooled > 0 })
@@ -116,8 +116,8 @@ func TestEventsAddUpWhoeverIsKilled(t *testing.T) {
 		}
 	}
 	if stored < uint64(len(pages)) {
-		t.Errorf("the ledger has %d hits of %d", stored, len(pages))
+		t.Errorf("ledger has %d hits, want at least %d", stored, len(pages))
 	}
 	t.Logf("%d attacks, %d hits in the ledger", len(pages), stored)
-	d.noticed()
+	d.checkTraffic()
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// binaries is the directory of the programs under test.
+// binaries is the directory of the binaries under test.
 var binaries string
 
 func TestMain(m *testing.M) {
-	code, err := build(m)
+	code, err := buildAndRun(m)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "e2e:", err)
 		code = fleet.ExitFailure
@@ -29,8 +29,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// build builds the programs, runs the tests, and sees that no program is left running.
-func build(m *testing.M) (code int, err error) {
+// buildAndRun builds the binaries, runs the tests and verifies that no process is left running.
+func buildAndRun(m *testing.M) (code int, err error) {
 	if binaries, err = os.MkdirTemp("", "edgefleet-e2e-"); err != nil {
 		return 1, err
 	}
@@ -59,9 +59,9 @@ func compile(ctx context.Context, dir string, args ...string) error {
 	return testenv.Build(ctx, dir, args...)
 }
 
-// running lists the processes of the programs under test.
+// running lists the live processes of the binaries under test.
 func running() []string {
-	links, _ := filepath.Glob("/proc/[0-9]*/exe") // the pattern is well-formed
+	links, _ := filepath.Glob("/proc/[0-9]*/exe") // the pattern is valid
 	var out []string
 	for _, link := range links {
 		if exe, err := os.Readlink(link); err == nil && strings.HasPrefix(exe, binaries+"/") {
@@ -71,13 +71,14 @@ func running() []string {
 	return out
 }
 
-// result is how a program ended.
+// result is the exit code and output of a process.
 type result struct {
 	code           int
 	stdout, stderr string
 }
 
-// program prepares a program under test. It dies with this process, and env is all that it has of an environment.
+// program returns a command for a binary under test, with a minimal environment plus env. The process dies with the
+// test.
 func program(name string, env []string, args ...string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(binaries, name), args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "FLEETCTL_CONFIG=/nonexistent/config.yaml"}, env...)
@@ -85,7 +86,7 @@ func program(name string, env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a program to its end; one that does not end fails the test.
+// run runs a binary to completion. It fails the test on a timeout.
 func run(t *testing.T, name string, env []string, args ...string) result {
 	t.Helper()
 	cmd := program(name, env, args...)
@@ -94,20 +95,20 @@ func run(t *testing.T, name string, env []string, args ...string) result {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	end(t, cmd, syscall.SIGKILL, patience)
+	waitExit(t, cmd, syscall.SIGKILL, waitTimeout)
 	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
-// end waits for a process and its group, and signals it if it does not end by itself in time.
-func end(t *testing.T, cmd *exec.Cmd, sig syscall.Signal, within time.Duration) {
+// waitExit waits for cmd to exit. After timeout it fails the test and sends sig to the process group.
+func waitExit(t *testing.T, cmd *exec.Cmd, sig syscall.Signal, timeout time.Duration) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
 	select {
 	case <-done:
 		return
-	case <-time.After(within):
-		t.Errorf("%s %v does not end", filepath.Base(cmd.Path), cmd.Args[1:])
+	case <-time.After(timeout):
+		t.Errorf("%s %v did not exit", filepath.Base(cmd.Path), cmd.Args[1:])
 	}
 	if err := syscall.Kill(-cmd.Process.Pid, sig); err != nil {
 		t.Error(err)
@@ -115,8 +116,8 @@ func end(t *testing.T, cmd *exec.Cmd, sig syscall.Signal, within time.Duration) 
 	<-done
 }
 
-// says holds a result against an exit code and the words that its message needs: one line, from that program.
-func (r result) says(t *testing.T, code int, words ...string) {
+// expectError checks the exit code, and that the error message is one line containing all of the words.
+func (r result) expectError(t *testing.T, code int, words ...string) {
 	t.Helper()
 	message := r.message()
 	if r.code != code {
@@ -124,25 +125,25 @@ func (r result) says(t *testing.T, code int, words ...string) {
 	}
 	for _, w := range words {
 		if !strings.Contains(message, w) {
-			t.Errorf("the message lacks %q: %s", w, message)
+			t.Errorf("missing %q in message: %s", w, message)
 		}
 	}
 	if strings.Count(message, "\n") > 0 || message == "" {
-		t.Errorf("the message is not one line: %q", message)
+		t.Errorf("message is not a single line: %q", message)
 	}
 }
 
-// hides holds a message against words that must not be in it.
-func (r result) hides(t *testing.T, words ...string) {
+// expectAbsent checks that the output contains none of the words.
+func (r result) expectAbsent(t *testing.T, words ...string) {
 	t.Helper()
 	for _, w := range words {
 		if strings.Contains(r.stdout+r.stderr, w) {
-			t.Errorf("the answer tells %q: %s%s", w, r.stdout, r.stderr)
+			t.Errorf("output reveals %q: %s%s", w, r.stdout, r.stderr)
 		}
 	}
 }
 
-// message is what a program wrote for people, without its log.
+// message returns standard error without log lines.
 func (r result) message() string {
 	var lines []string
 	for line := range strings.Lines(r.stderr) {
@@ -153,18 +154,18 @@ func (r result) message() string {
 	return strings.Join(lines, "\n")
 }
 
-// await waits until ok; the test fails when that takes too long.
-func await(t *testing.T, what string, ok func() bool) {
+// await polls until ok returns true, and fails the test on a timeout.
+func await(t *testing.T, condition string, ok func() bool) {
 	t.Helper()
-	if !within(t, ok) {
-		t.Fatalf("waited in vain: %s", what)
+	if !eventually(t, ok) {
+		t.Fatalf("timed out waiting for: %s", condition)
 	}
 }
 
-// within waits until ok, and reports whether that came to be in time.
-func within(t *testing.T, ok func() bool) bool {
+// eventually polls until ok returns true, and reports whether that happened before the timeout.
+func eventually(t *testing.T, ok func() bool) bool {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(25 * time.Millisecond)
 	defer tick.Stop()

@@ -25,9 +25,9 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 	}
 	const classControl, control = "control", "visiblecontrolvalue"
 	collector := newCollector(t)
-	s := newDisaster(t, "--otlp", collector.url).watch(collector)
-	s.integrate()
-	s.value(classControl, "in a matched value", []byte(control))
+	s := newLoadedFleet(t, "--otlp", collector.url).startCapture(collector)
+	s.addWebhook()
+	s.addValue(classControl, "in a matched value", []byte(control))
 
 	// Every request yields an event, and the rules match containers as well as the values inside them.
 	for _, spec := range []fleet.RuleSpec{
@@ -38,7 +38,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, v := range s.visitors {
+	for _, v := range s.clients {
 		await(t, v.edge+" applies the rules", func() bool {
 			status, _, err := v.get(t.Context(), "https", "/shop")
 			return err == nil && status == http.StatusForbidden
@@ -52,13 +52,13 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		n := len(pending)
 		ip := fmt.Sprintf("%s%d.%d", clients, n/250, 1+n%250)
 		pending[ip] = true
-		if status := s.visitors[n%len(s.visitors)].sendFrom(t, ip, in); status != http.StatusForbidden {
+		if status := s.clients[n%len(s.clients)].sendFrom(t, ip, in); status != http.StatusForbidden {
 			t.Fatalf("%s: status %d, want %d", name, status, http.StatusForbidden)
 		}
 	}
 	send(classControl, request.Input{Method: http.MethodGet, URI: "/?q=" + control + "+" + masktest.Marker, Header: http.Header{}})
 	for _, c := range slices.Concat(masktest.Cases(0, 2), masktest.Cases(1, 47), masktest.Cases(2, 1009)) {
-		s.value(classCustomer, c.Name, []byte(c.Secret))
+		s.addValue(classCustomer, c.Name, []byte(c.Secret))
 		send(c.Name, c.Input)
 	}
 
@@ -74,7 +74,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 	})
 	undelivered := slices.Clone(stored)
 	await(t, "all events reached the webhook", func() bool {
-		undelivered = slices.DeleteFunc(undelivered, func(e fleet.Event) bool { return s.receiver.heard(string(e.ID)) })
+		undelivered = slices.DeleteFunc(undelivered, func(e fleet.Event) bool { return s.receiver.received(string(e.ID)) })
 		return len(undelivered) == 0
 	})
 	await(t, "the nodes exported spans", func() bool { return collector.has("/v1/traces", "malicious request") })
@@ -82,7 +82,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.remember("api", listed)
+	s.capture("api", listed)
 
 	var controls []string
 	for _, f := range s.search() {
@@ -101,7 +101,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 }
 
 // sendFrom sends a request from a loopback address and returns the status.
-func (v visitor) sendFrom(t *testing.T, ip string, in request.Input) int {
+func (v edgeClient) sendFrom(t *testing.T, ip string, in request.Input) int {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), in.Method, "https://"+net.JoinHostPort(v.host, "8443")+in.URI, bytes.NewReader(in.Body))
 	if err != nil {
@@ -110,9 +110,9 @@ func (v visitor) sendFrom(t *testing.T, ip string, in request.Input) int {
 	req.Header = in.Header
 	transport := v.http.Transport.(*http.Transport).Clone()
 	transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return from(ip).DialContext(ctx, network, net.JoinHostPort(v.edge, "8443"))
+		return dialerFrom(ip).DialContext(ctx, network, net.JoinHostPort(v.edge, "8443"))
 	}
-	res, err := (&http.Client{Transport: transport, Timeout: patience}).Do(req)
+	res, err := (&http.Client{Transport: transport, Timeout: waitTimeout}).Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}

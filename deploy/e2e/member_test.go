@@ -22,22 +22,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// member is a control-plane member with a loopback address of its own.
+// member is a control plane member on a separate loopback address.
 type member struct {
 	t       *testing.T
 	id      string
 	dir, ip string
 	kek     string
-	// build is the program, if it is not ours.
+	// build overrides the name of the binary.
 	build    string
 	resolver string
-	// environ are variables of the running program.
+	// environ holds extra environment variables for the running member.
 	environ []string
 	cmd     *exec.Cmd
 	log     *buffer
 }
 
-// buffer is a log that is read while it is written.
+// buffer is a bytes.Buffer that is safe for concurrent use.
 type buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -55,7 +55,7 @@ func (b *buffer) String() string {
 	return b.b.String()
 }
 
-// newMember is a member that has a configuration and nothing else.
+// newMember returns a member that is configured but not initialized.
 func newMember(t *testing.T, id string) *member {
 	t.Helper()
 	m := &member{t: t, id: id, dir: t.TempDir(), ip: testenv.LoopbackIP()}
@@ -69,12 +69,12 @@ func (m *member) data() string         { return filepath.Join(m.dir, "data") }
 func (m *member) file() string         { return filepath.Join(m.dir, "controlplane.yaml") }
 func (m *member) path(p string) string { return filepath.Join(m.data(), p) }
 
-// configure writes the configuration file; the lines replace or add settings, an empty value removes one.
+// configure writes the configuration file. Each line replaces or adds a setting, and an empty value removes it.
 func (m *member) configure(lines ...string) {
 	m.t.Helper()
 	edgenode := filepath.Join(binaries, "edgenode")
 	if race {
-		edgenode = "" // it takes half a minute to load the managed rules then
+		edgenode = "" // loading the managed rules takes 30 s under the race detector
 	}
 	text := fmt.Sprintf(`data_dir: %s
 member: %s
@@ -140,13 +140,13 @@ func (m *member) program() string {
 	return "controlplane"
 }
 
-// controlplane runs a command of the member to its end.
+// controlplane runs a controlplane command with the member's configuration.
 func (m *member) controlplane(command string, args ...string) result {
 	m.t.Helper()
 	return run(m.t, m.program(), nil, append([]string{command, "--config", m.file()}, args...)...)
 }
 
-// initialize makes a cluster of this member.
+// initialize creates a single-member cluster.
 func (m *member) initialize() {
 	m.t.Helper()
 	if r := m.controlplane("init"); r.code != fleet.ExitOK {
@@ -154,13 +154,13 @@ func (m *member) initialize() {
 	}
 }
 
-// start runs the member until the test ends, or stop.
+// start runs the member and waits until it is the leader. It is stopped when the test ends.
 func (m *member) start() {
 	m.t.Helper()
 	m.launch()
 	await(m.t, "member "+m.id+" leads", func() bool {
 		if !m.running() {
-			m.t.Fatalf("member %s ended: %s", m.id, m.log)
+			m.t.Fatalf("member %s exited: %s", m.id, m.log)
 		}
 		s, err := client.Get[client.ClusterStatus](m.t.Context(), m.client(), "/v1/cluster", nil)
 		return err == nil && string(s.Leader) == m.id
@@ -178,14 +178,14 @@ func (m *member) launch() {
 	m.t.Cleanup(m.stop)
 }
 
-// running reports whether the process lives; a zombie does not.
+// running reports whether the process exists and is not a zombie.
 func (m *member) running() bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", m.cmd.Process.Pid))
 	_, after, _ := strings.Cut(string(stat), ") ")
 	return err == nil && !strings.HasPrefix(after, "Z")
 }
 
-// stop ends the member in order, or kills it when it does not end.
+// stop stops the member gracefully, or kills it after a timeout.
 func (m *member) stop() {
 	m.t.Helper()
 	if m.cmd == nil || m.cmd.ProcessState != nil {
@@ -194,18 +194,18 @@ func (m *member) stop() {
 	if err := m.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		m.t.Error(err)
 	}
-	end(m.t, m.cmd, syscall.SIGKILL, 20*time.Second)
+	waitExit(m.t, m.cmd, syscall.SIGKILL, 20*time.Second)
 	if m.cmd.ProcessState.ExitCode() != 0 {
-		m.t.Errorf("member %s ended with %s: %s", m.id, m.cmd.ProcessState, m.log)
+		m.t.Errorf("member %s exited with %s: %s", m.id, m.cmd.ProcessState, m.log)
 	}
 }
 
-// token is the operator's.
+// token returns the operator token.
 func (m *member) token() string {
 	return strings.TrimSpace(string(read(m.t, m.path("operator.token"))))
 }
 
-// client calls the API as the operator.
+// client returns an API client for the operator.
 func (m *member) client() *client.Client {
 	m.t.Helper()
 	c, err := client.New(client.Options{Addrs: []string{m.at(8440)}, CACert: read(m.t, m.path("api-ca.crt")), Token: m.token(), Timeout: 20 * time.Second})
@@ -231,7 +231,7 @@ func (m *member) env() []string {
 	return []string{"FLEETCTL_ADDR=" + m.at(8440), "FLEETCTL_CACERT=" + m.path("api-ca.crt"), "FLEETCTL_TOKEN=" + m.token()}
 }
 
-// must runs a command that has to succeed and returns its last line.
+// must runs a fleetctl command that must succeed and returns its last line of output.
 func (m *member) must(args ...string) string {
 	m.t.Helper()
 	r := m.fleetctl(args...)
@@ -242,8 +242,8 @@ func (m *member) must(args ...string) string {
 	return lines[len(lines)-1]
 }
 
-// decided is everything that people decided, as the API lists it.
-func (m *member) decided() string {
+// specState returns a dump of all operator-controlled state, as listed by the API.
+func (m *member) specState() string {
 	m.t.Helper()
 	c := m.client()
 	var out []string
@@ -282,17 +282,17 @@ func list[T any](m *member, c *client.Client, path string) []T {
 	return items
 }
 
-// unchanged fails the test if what it runs changes what people decided.
-func (m *member) unchanged(run func()) {
+// checkUnchanged fails the test if run changes any operator-controlled state.
+func (m *member) checkUnchanged(run func()) {
 	m.t.Helper()
-	before := m.decided()
+	before := m.specState()
 	run()
-	if diff := cmp.Diff(before, m.decided()); diff != "" {
+	if diff := cmp.Diff(before, m.specState()); diff != "" {
 		m.t.Errorf("the state changed:\n%s", diff)
 	}
 }
 
-// ready is what /readyz answers.
+// ready returns the response of /readyz.
 func (m *member) ready() (status int, body string) {
 	res, err := http.Get("http://" + m.at(8444) + "/readyz")
 	if err != nil {
@@ -306,7 +306,7 @@ func (m *member) ready() (status int, body string) {
 	return res.StatusCode, string(b)
 }
 
-// cluster is a member that runs, with the tenants red and blue and a token of each.
+// cluster is a running member with the tenants red and blue and a token for each.
 type cluster struct {
 	*member
 	red, blue string
@@ -323,8 +323,8 @@ func newCluster(t *testing.T) cluster {
 	return cluster{m, m.must("token", "create", "--tenant", "red"), m.must("token", "create", "--tenant", "blue")}
 }
 
-// on is the same cluster for a subtest.
-func (c cluster) on(t *testing.T) cluster {
+// forTest returns a copy of the cluster bound to a subtest.
+func (c cluster) forTest(t *testing.T) cluster {
 	m := *c.member
 	m.t = t
 	return cluster{&m, c.red, c.blue}

@@ -17,15 +17,15 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// unprovoked are the rows that show only after a failure which nobody can cause from outside, and the test that does.
-var unprovoked = map[string]string{
-	"edgefleet_waf_errors_total":           "edgenode/waf, a panic while judging",
-	"edgefleet_proxy_denied_total":        "edgenode/proxy, lists and rate limits",
-	"edgefleet_tenant_rollout_steps_total": "controlplane/leader/canary; the story has them",
+// untriggeredMetrics lists the metrics that this test cannot trigger, with the tests that cover them.
+var untriggeredMetrics = map[string]string{
+	"edgefleet_waf_errors_total":           "edgenode/waf, a panic during inspection",
+	"edgefleet_proxy_denied_total":         "edgenode/proxy, lists and rate limits",
+	"edgefleet_tenant_rollout_steps_total": "controlplane/leader/canary; also covered by the demo",
 	"edgefleet_waf_rule_panics_total":      "edgenode/waf, a panic of a tenant's rule",
 }
 
-// scrape reads /metrics of a process.
+// scrape returns the /metrics response of a process.
 func scrape(t *testing.T, address string) []byte {
 	t.Helper()
 	res, err := http.Get("http://" + address + "/metrics")
@@ -40,8 +40,8 @@ func scrape(t *testing.T, address string) []byte {
 	return b
 }
 
-// admin lists the admin listeners of every member and every edge by name.
-func (f *wholeFleet) admin() map[string]string {
+// adminAddresses returns the admin listener of every member and node, by ID.
+func (f *devFleet) adminAddresses() map[string]string {
 	out := map[string]string{}
 	for _, m := range f.Members {
 		host, _, _ := strings.Cut(m.API, ":")
@@ -53,42 +53,42 @@ func (f *wholeFleet) admin() map[string]string {
 	return out
 }
 
-// emitted notes the names of our metrics with a sample in a scrape.
-func emitted(names map[string]bool, scraped []byte) {
+// addEmitted adds the names of the Edgefleet metrics in a scrape to names.
+func addEmitted(names map[string]bool, scraped []byte) {
 	for line := range bytes.Lines(scraped) {
 		if !bytes.HasPrefix(line, []byte("edgefleet_")) {
 			continue
 		}
 		name := string(line[:bytes.IndexAny(line, "{ ")])
 		names[name] = true
-		names[strings.TrimSuffix(name, "_count")] = true // of a histogram
+		names[strings.TrimSuffix(name, "_count")] = true // for histograms
 	}
 }
 
-func TestMetricsAreTheRegistry(t *testing.T) {
+func TestMetrics_MatchRegistry(t *testing.T) {
 	t.Parallel()
 	f := sharedFleet(t)
-	f.provoke(t)
+	f.triggerMetrics(t)
 	var missing []string
 	defer func() {
 		if t.Failed() {
 			t.Logf("no process emits %v", missing)
 		}
 	}()
-	await(t, "every row of the registry is emitted", func() bool {
+	await(t, "every registered metric is emitted", func() bool {
 		names := map[string]bool{}
-		for _, address := range f.admin() {
-			emitted(names, scrape(t, address))
+		for _, address := range f.adminAddresses() {
+			addEmitted(names, scrape(t, address))
 		}
 		missing = nil
 		for _, m := range observability.Metrics() {
-			if _, ok := unprovoked[m.Name]; !names[m.Name] && !ok {
+			if _, ok := untriggeredMetrics[m.Name]; !names[m.Name] && !ok {
 				missing = append(missing, m.Name)
 			}
 		}
 		return len(missing) == 0
 	})
-	all := f.admin()
+	all := f.adminAddresses()
 	if len(all) != len(f.Members)+len(f.Edges) {
 		t.Fatalf("admin listeners %v", all)
 	}
@@ -99,46 +99,47 @@ func TestMetricsAreTheRegistry(t *testing.T) {
 	}
 }
 
-// provoke makes the fleet emit what an idle one does not: refusals, failures of an origin, a body that is too long to be
-// judged whole.
-func (f *wholeFleet) provoke(t *testing.T) {
+// triggerMetrics causes the events that an idle fleet lacks: rejections, origin failures and a body that exceeds the
+// inspection limit.
+func (f *devFleet) triggerMetrics(t *testing.T) {
 	t.Helper()
 	const broken fleet.HostName = "broken.shop.example"
-	f.transfer(t)
+	f.attemptZoneTransfer(t)
 	f.addHost(t, broken, "http://127.0.0.9:9")
-	for i, v := range f.visitors(t, broken) {
-		// The origin of a host is reached before it has a certificate, for the customer's own ACME client.
-		await(t, "the edge knows the host", func() bool {
+	for i, v := range f.edgeClients(t, broken) {
+		// ACME challenges are forwarded to the origin before the host has a certificate, for the customer's ACME
+		// client.
+		await(t, "the node knows the host", func() bool {
 			status, _, err := v.get(t.Context(), "http", "/.well-known/acme-challenge/x")
 			return err == nil && status == http.StatusBadGateway
 		})
 		if _, _, err := v.get(t.Context(), "https", "/"); err == nil {
-			t.Error("a host without a certificate was served by TLS")
+			t.Error("a host without a certificate was served over TLS")
 		}
-		demo := f.visitors(t, f.Host)[i]
-		demo.wants(t, http.StatusForbidden, attack(marker("metrics")))
+		demo := f.edgeClients(t, f.Host)[i]
+		demo.expect(t, http.StatusForbidden, attack(marker("metrics")))
 		demo.post(t, strings.NewReader("order="+strings.Repeat("tea ", 40<<10)))
-		stranger := newVisitor(t, "stranger.example", f.Edges[i].Address, nil)
-		if status, _, err := stranger.get(t.Context(), "http", "/"); err != nil || status != http.StatusMisdirectedRequest {
+		unknown := newEdgeClient(t, "stranger.example", f.Edges[i].Address, nil)
+		if status, _, err := unknown.get(t.Context(), "http", "/"); err != nil || status != http.StatusMisdirectedRequest {
 			t.Errorf("an unknown host: %d %v", status, err)
 		}
 	}
 }
 
-// transfer asks a member for its whole zone, which is refused to strangers.
-func (f *wholeFleet) transfer(t *testing.T) {
+// attemptZoneTransfer requests an unauthorized zone transfer, which must be refused.
+func (f *devFleet) attemptZoneTransfer(t *testing.T) {
 	t.Helper()
 	host, _, _ := strings.Cut(f.Members[0].API, ":")
 	q := new(dns.Msg)
 	q.SetAxfr(string(devfleet.Zone) + ".")
 	answer, _, err := (&dns.Client{Net: "tcp"}).ExchangeContext(t.Context(), q, host+":8053")
 	if err != nil || answer.Rcode != dns.RcodeRefused {
-		t.Errorf("a transfer to a stranger: %v %v", answer, err)
+		t.Errorf("unauthorized zone transfer: got %v %v, want REFUSED", answer, err)
 	}
 }
 
 // post uploads a form.
-func (v visitor) post(t *testing.T, body io.Reader) {
+func (v edgeClient) post(t *testing.T, body io.Reader) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, fmt.Sprintf("https://%s:8443/upload", v.host), body)
 	if err != nil {

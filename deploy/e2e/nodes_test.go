@@ -25,7 +25,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// start runs the supervisor until the test ends, or stop is called.
+// start runs the supervisor until stop is called or the test ends.
 func (e *edge) start(token string) (log *buffer, stop func()) {
 	e.t.Helper()
 	cmd := program("edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())
@@ -47,10 +47,10 @@ func interrupt(t *testing.T, cmd *exec.Cmd) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		t.Error(err)
 	}
-	end(t, cmd, syscall.SIGKILL, 30*time.Second)
+	waitExit(t, cmd, syscall.SIGKILL, 30*time.Second)
 }
 
-// n1 is the node of that name, zero if there is none.
+// n1 returns node n1, or the zero value if it does not exist.
 func (m *member) n1() fleet.Node {
 	m.t.Helper()
 	n, err := client.Get[fleet.Node](m.t.Context(), m.client(), "/v1/nodes/n1", nil)
@@ -60,7 +60,7 @@ func (m *member) n1() fleet.Node {
 	return n
 }
 
-// nodeCA is the cluster's authority of nodes, from a snapshot and the key-encryption key: whoever has both has all.
+// nodeCA extracts the cluster's node CA from a snapshot, using the key-encryption key.
 func (m *member) nodeCA() (fleet.ClusterID, *mtls.CA) {
 	m.t.Helper()
 	file := filepath.Join(m.t.TempDir(), "edgefleet.snapshot")
@@ -77,8 +77,8 @@ func (m *member) nodeCA() (fleet.ClusterID, *mtls.CA) {
 	return cluster.ID, loaded.Keys.NodeCA
 }
 
-// away makes the node's certificate one that ended days ago, of the same key.
-func (e *edge) away(m *member, days int) {
+// backdateCert replaces the node's certificate with one for the same key that was issued days ago and has expired.
+func (e *edge) backdateCert(m *member, days int) {
 	e.t.Helper()
 	dir := filepath.Join(e.dir, "data", "identity")
 	block, _ := pem.Decode(read(e.t, filepath.Join(dir, "node.crt")))
@@ -87,14 +87,14 @@ func (e *edge) away(m *member, days int) {
 		e.t.Fatal(err)
 	}
 	cluster, ca := m.nodeCA()
-	ended, err := ca.SignNode(cluster, fleet.NodeID(e.id), leaf.PublicKey, time.Now().AddDate(0, 0, -days))
+	expired, err := ca.SignNode(cluster, fleet.NodeID(e.id), leaf.PublicKey, time.Now().AddDate(0, 0, -days))
 	if err != nil {
 		e.t.Fatal(err)
 	}
-	write(e.t, filepath.Join(dir, "node.crt"), string(ended))
+	write(e.t, filepath.Join(dir, "node.crt"), string(expired))
 }
 
-// connected reads from a node's metrics whether it has a NATS connection: 1 or 0, as it says.
+// connected returns a function that reports whether a node's NATS connection gauge equals want.
 func connected(t *testing.T, admin string) func(want float64) bool {
 	t.Helper()
 	return func(want float64) bool {
@@ -103,14 +103,14 @@ func connected(t *testing.T, admin string) func(want float64) bool {
 	}
 }
 
-func TestANodeComesBackAfterDaysAndACopyOfItLocksBoth(t *testing.T) {
+func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	original, copied := newEdge(t, "n1", c.member), newEdge(t, "n1", c.member)
 	_, stop := original.start(c.must("node", "join-token"))
 	await(t, "n1 is up", func() bool { return c.n1().Observed.State == fleet.NodeUp })
 	stop()
-	original.away(c.member, 9)
+	original.backdateCert(c.member, 9)
 	if err := os.CopyFS(filepath.Join(copied.dir, "data"), os.DirFS(filepath.Join(original.dir, "data"))); err != nil {
 		t.Fatal(err)
 	}
@@ -124,25 +124,25 @@ func TestANodeComesBackAfterDaysAndACopyOfItLocksBoth(t *testing.T) {
 
 	log, stop := copied.start("")
 	await(t, "n1 is locked", func() bool { return c.n1().Lock != nil })
-	await(t, "the copy says why", func() bool { return strings.Contains(log.String(), "node n1 is locked since") })
+	await(t, "the copy logs the lock", func() bool { return strings.Contains(log.String(), "node n1 is locked since") })
 	if line := lineWith(c.must("node", "list"), "n1"); !strings.Contains(line, "locked") {
-		t.Errorf("node list says %q", line)
+		t.Errorf("node list output: %q", line)
 	}
 	if r := c.fleetctl("node", "show", "n1"); !strings.Contains(r.stdout, "key that was replaced already") {
-		t.Errorf("node show says %s", r.stdout)
+		t.Errorf("node show output: %s", r.stdout)
 	}
 	if r := c.fleetctl("audit", "list", "--object", "node/n1"); !strings.Contains(r.stdout, "node_lock") {
-		t.Errorf("audit list says %s", r.stdout)
+		t.Errorf("audit list output: %s", r.stdout)
 	}
 	if !strings.Contains(c.log.String(), "node locked: its identity is on two machines") {
-		t.Errorf("the member's log says nothing: %s", c.log)
+		t.Errorf("member did not log the lock: %s", c.log)
 	}
-	await(t, "the original is cut off too", func() bool { return connected(t, original.at(9180))(0) })
+	await(t, "the original is disconnected too", func() bool { return connected(t, original.at(9180))(0) })
 	stop()
 	c.must("node", "unlock", "n1", "--reason", "the copy is gone")
-	await(t, "the original is answered again", func() bool { return connected(t, original.at(9180))(1) })
+	await(t, "the original reconnects", func() bool { return connected(t, original.at(9180))(1) })
 
-	// Another copy, which has the last key too, is found long before it renews: both report.
+	// A copy with the current key is detected long before any renewal, because both copies report.
 	if err := os.RemoveAll(filepath.Join(copied.dir, "data")); err != nil {
 		t.Fatal(err)
 	}
@@ -154,10 +154,10 @@ func TestANodeComesBackAfterDaysAndACopyOfItLocksBoth(t *testing.T) {
 		n := c.n1()
 		return n.Lock != nil && strings.Contains(n.Lock.Reason, "report at the same time")
 	})
-	await(t, "both are cut off", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
+	await(t, "both are disconnected", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
 }
 
-// poll asks one member, by HTTPS alone, with a node's identity; connect does so by NATS.
+// poll polls one member over HTTPS with a node's identity. connect tries the identity on NATS.
 func poll(t *testing.T, id *identity.Identity, address string) error {
 	t.Helper()
 	cl, err := client.New(client.Options{Addrs: []string{address}, TLS: mtls.ClientTLS(id.Source, id.API, "", nil), Timeout: 20 * time.Second})
@@ -178,9 +178,9 @@ func connect(t *testing.T, id *identity.Identity, address string) error {
 	return err
 }
 
-func TestARevokedNodeIsRefusedWithoutAQuorum(t *testing.T) {
+func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
 	home := t.TempDir()
 	f, err := startFleet(filepath.Join(home, "home"), "--members", "3", "--nodes", "2")
@@ -201,8 +201,8 @@ func TestARevokedNodeIsRefusedWithoutAQuorum(t *testing.T) {
 		ids[e.ID] = id
 	}
 	good, bad := ids[f.Edges[0].ID], ids[f.Edges[1].ID]
-	goodIs, badIs := connected(t, f.admin()[f.Edges[0].ID]), connected(t, f.admin()[f.Edges[1].ID])
-	await(t, "both are connected", func() bool { return goodIs(1) && badIs(1) })
+	goodConnected, badConnected := connected(t, f.adminAddresses()[f.Edges[0].ID]), connected(t, f.adminAddresses()[f.Edges[1].ID])
+	await(t, "both are connected", func() bool { return goodConnected(1) && badConnected(1) })
 	op, err := client.New(client.Options{Addrs: []string{f.Members[0].API, f.Members[1].API, f.Members[2].API}, CACert: read(t, f.CACert), Token: f.Token, Timeout: 20 * time.Second})
 	if err != nil {
 		t.Fatal(err)
@@ -210,11 +210,11 @@ func TestARevokedNodeIsRefusedWithoutAQuorum(t *testing.T) {
 	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(bad.Trust.Node), nil, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "its connection is ended", func() bool { return badIs(0) })
+	await(t, "the revoked node is disconnected", func() bool { return badConnected(0) })
 	survivor := f.Members[2]
-	await(t, "the survivor knows it", func() bool { return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied) })
+	await(t, "the survivor rejects the revoked node", func() bool { return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied) })
 
-	// Two of three are gone, and the third has started anew since.
+	// Kill two of three members and restart the third.
 	control := devfleet.Control{Dir: f.dir}
 	for _, m := range []string{f.Members[0].ID, f.Members[1].ID, survivor.ID} {
 		if err := control.Do(t.Context(), "kill", m); err != nil {
@@ -225,17 +225,17 @@ func TestARevokedNodeIsRefusedWithoutAQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	bus := strings.Replace(survivor.API, ":8440", ":8442", 1)
-	await(t, "the survivor answers the other node", func() bool { return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil })
+	await(t, "the survivor serves the other node", func() bool { return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil })
 	if err := poll(t, bad, survivor.API); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "was revoked") {
-		t.Errorf("a poll of the revoked node: %v", err)
+		t.Errorf("poll by the revoked node: got %v, want ErrDenied", err)
 	}
 	if err := connect(t, bad, bus); !errors.Is(err, nats.ErrAuthorization) {
-		t.Errorf("a connection of the revoked node: %v", err)
+		t.Errorf("NATS connection by the revoked node: got %v, want an authorization error", err)
 	}
-	if !badIs(0) {
-		t.Error("the revoked node is connected, or gone")
+	if !badConnected(0) {
+		t.Error("the revoked node is connected or not running")
 	}
 	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(good.Trust.Node), nil, nil, nil); !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("there is a quorum: %v", err)
+		t.Errorf("write without a quorum: got %v, want ErrUnavailable", err)
 	}
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// A node of the build before ours runs beside one of ours. What it does not know does not reach it, and it keeps what the tenant had.
-func TestAnOldNodeKeepsWhatItKnows(t *testing.T) {
+// A node of the previous build runs next to a current node. It is not sent settings that it does not support, and keeps
+// the tenant's previous rules.
+func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a second version of the binaries")
 	}
@@ -30,17 +31,17 @@ func TestAnOldNodeKeepsWhatItKnows(t *testing.T) {
 		}
 	}
 	c.must("rule", "add", "--tenant", "red", "--pattern", "first", "--type", "custom")
-	await(t, "both nodes run a rule that both know", status("red", "live on 2/2 nodes"))
+	await(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
 	c.must("rule", "add", "--tenant", "red", "--kind", "vpatch", "--pattern", "second")
-	await(t, "the new node runs one that the old node does not know", status("red", "live on 1/2 nodes"))
-	const why = "it has settings that the node, of release dev, does not know: upgrade it to release dev or a newer one"
-	await(t, "the receipt says why the old node does not", status("red", why))
-	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, why), "red") {
-		t.Errorf("node show says %s", r.stdout)
+	await(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
+	const reason = "it has settings that the node, of release dev, does not know: upgrade it to release dev or a newer one"
+	await(t, "the status explains why the old node is behind", status("red", reason))
+	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
+		t.Errorf("node show output: %s", r.stdout)
 	}
 	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "of tenant red do not load") {
-		t.Errorf("the old worker's dry load of what the new one serves: exit code %d: %s", r.code, r.stderr)
+		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")
-	await(t, "other tenants' changes reach it", status("blue", "live on 2/2 nodes"))
+	await(t, "other tenants' changes reach the old node", status("blue", "live on 2/2 nodes"))
 }

@@ -22,11 +22,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// originName is what the origins' certificates are for: they are dialled by address.
+// originName is the name in the origins' certificates. The origins are dialed by address.
 const originName = "origin.internal"
 
-// demanding is an origin that serves nobody who does not show a certificate. It answers with its name and whose it saw.
-type demanding struct {
+// mtlsOrigin is an origin that requires a client certificate. It responds with its name and the certificate's common
+// name.
+type mtlsOrigin struct {
 	t      *testing.T
 	name   string
 	config *tls.Config
@@ -35,32 +36,32 @@ type demanding struct {
 	done   chan error
 }
 
-func newDemanding(t *testing.T, name string, cert tls.Certificate, clients *x509.CertPool) *demanding {
+func newMTLSOrigin(t *testing.T, name string, cert tls.Certificate, clients *x509.CertPool) *mtlsOrigin {
 	t.Helper()
-	o := &demanding{t: t, name: name, addr: "127.0.0.1:0", config: &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: clients, MinVersion: tls.VersionTLS13}}
+	o := &mtlsOrigin{t: t, name: name, addr: "127.0.0.1:0", config: &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: clients, MinVersion: tls.VersionTLS13}}
 	o.start()
 	t.Cleanup(o.stop)
 	return o
 }
 
-func (o *demanding) url() string { return "https://" + o.addr }
+func (o *mtlsOrigin) url() string { return "https://" + o.addr }
 
-func (o *demanding) start() {
+func (o *mtlsOrigin) start() {
 	o.t.Helper()
 	l, err := net.Listen("tcp", o.addr)
 	if err != nil {
 		o.t.Fatal(err)
 	}
 	o.addr = l.Addr().String()
-	o.server = &http.Server{TLSConfig: o.config, ReadHeaderTimeout: patience, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	o.server = &http.Server{TLSConfig: o.config, ReadHeaderTimeout: waitTimeout, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = fmt.Fprintf(w, "%s saw %s", o.name, r.TLS.PeerCertificates[0].Subject.CommonName)
 	})}
 	o.done = make(chan error, 1)
 	go func() { o.done <- o.server.ServeTLS(l, "", "") }()
 }
 
-// stop ends the origin with its connections, as when its machine is switched off.
-func (o *demanding) stop() {
+// stop closes the listener and all connections, like a machine that is switched off.
+func (o *mtlsOrigin) stop() {
 	if o.server == nil {
 		return
 	}
@@ -74,7 +75,7 @@ func (o *demanding) stop() {
 }
 
 // fleetctl runs a command as the demo tenant.
-func (f *wholeFleet) fleetctl(t *testing.T, args ...string) result {
+func (f *devFleet) fleetctl(t *testing.T, args ...string) result {
 	t.Helper()
 	var addrs []string
 	for _, m := range f.Members {
@@ -84,7 +85,7 @@ func (f *wholeFleet) fleetctl(t *testing.T, args ...string) result {
 	return run(t, "fleetctl", env, args...)
 }
 
-func (f *wholeFleet) must(t *testing.T, args ...string) string {
+func (f *devFleet) must(t *testing.T, args ...string) string {
 	t.Helper()
 	r := f.fleetctl(t, args...)
 	if r.code != fleet.ExitOK {
@@ -93,8 +94,8 @@ func (f *wholeFleet) must(t *testing.T, args ...string) string {
 	return r.stdout
 }
 
-// visits is a flow of requests through every edge; each answer must be the origin's.
-type visits struct {
+// requestFlow is a continuous flow of requests through every node. Each must reach an origin.
+type requestFlow struct {
 	stop func()
 
 	mu     sync.Mutex
@@ -102,12 +103,12 @@ type visits struct {
 	failed []string
 }
 
-func visit(t *testing.T, vs []visitor) *visits {
+func startRequestFlow(t *testing.T, vs []edgeClient) *requestFlow {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	var work sync.WaitGroup
-	v := &visits{seen: map[string]int{}, stop: func() { cancel(); work.Wait() }}
+	var wg sync.WaitGroup
+	v := &requestFlow{seen: map[string]int{}, stop: func() { cancel(); wg.Wait() }}
 	for _, from := range vs {
-		work.Go(func() {
+		wg.Go(func() {
 			tick := time.NewTicker(5 * time.Millisecond)
 			defer tick.Stop()
 			for ctx.Err() == nil {
@@ -125,17 +126,17 @@ func visit(t *testing.T, vs []visitor) *visits {
 	return v
 }
 
-// saw reports whether every edge has brought answers of both origins that saw a certificate.
-func (v *visits) saw(vs []visitor, whose string) bool {
+// saw reports whether both origins have seen the client certificate commonName through every node.
+func (v *requestFlow) saw(vs []edgeClient, commonName string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return !slices.ContainsFunc(vs, func(from visitor) bool {
-		return v.seen[from.edge+" one saw "+whose] == 0 || v.seen[from.edge+" two saw "+whose] == 0
+	return !slices.ContainsFunc(vs, func(from edgeClient) bool {
+		return v.seen[from.edge+" one saw "+commonName] == 0 || v.seen[from.edge+" two saw "+commonName] == 0
 	})
 }
 
-// outAt is at which nodes an origin is out, and why, as the CLI has it from the API.
-func (f *wholeFleet) outAt(t *testing.T, host, origin string) map[string]string {
+// ejections returns the reason for which each node has ejected an origin, according to fleetctl.
+func (f *devFleet) ejections(t *testing.T, host, origin string) map[string]string {
 	t.Helper()
 	var v client.OriginViews
 	if err := json.Unmarshal([]byte(f.must(t, "origin", "health", host, "-o", "json")), &v); err != nil {
@@ -152,22 +153,22 @@ func (f *wholeFleet) outAt(t *testing.T, host, origin string) map[string]string 
 	return out
 }
 
-func TestOriginsThatDemandACertificate(t *testing.T) {
+func TestOrigins_MutualTLS(t *testing.T) {
 	t.Parallel()
 	f := sharedFleet(t)
 	const host = "demanding.shop.example"
-	dir, servers := t.TempDir(), newAuthority(t, "the origins' authority")
-	first, second := newAuthority(t, "of this year"), newAuthority(t, "of the next")
+	dir, servers := t.TempDir(), newTestCA(t, "origin CA")
+	first, second := newTestCA(t, "current client CA"), newTestCA(t, "next client CA")
 	clients := x509.NewCertPool()
 	clients.AddCert(first.cert)
 	clients.AddCert(second.cert)
-	origins := []*demanding{newDemanding(t, "one", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients), newDemanding(t, "two", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients)}
+	origins := []*mtlsOrigin{newMTLSOrigin(t, "one", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients), newMTLSOrigin(t, "two", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients)}
 	ca := filepath.Join(dir, "ca.pem")
 	write(t, ca, servers.pem())
-	show := func(by *authority, name string) {
+	setClientCert := func(issuer *testCA, name string) {
 		t.Helper()
 		cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
-		c, k := by.files(by.issue(name, x509.ExtKeyUsageClientAuth))
+		c, k := issuer.encodePEM(issuer.issue(name, x509.ExtKeyUsageClientAuth))
 		write(t, cert, c)
 		write(t, key, k)
 		for _, o := range origins {
@@ -185,43 +186,43 @@ func TestOriginsThatDemandACertificate(t *testing.T) {
 	}
 	traffic := record(t, h, "traffic")
 	f.setDNS(t, traffic.Name, traffic.Type, traffic.Value)
-	f.awaitHost(t, host, "active", active)
-	vs := f.visitors(t, host)
+	f.awaitHost(t, host, "active", isActive)
+	vs := f.edgeClients(t, host)
 	for _, v := range vs {
-		v.wants(t, http.StatusBadGateway, "/")
+		v.expect(t, http.StatusBadGateway, "/")
 	}
-	await(t, "the nodes say what the origin lacks", func() bool {
-		out := f.outAt(t, host, origins[0].url())
+	await(t, "the nodes report the missing client certificate", func() bool {
+		out := f.ejections(t, host, origins[0].url())
 		return len(out) == len(vs) && !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool { return !strings.Contains(out[e.ID], "client_cert") })
 	})
 
-	show(first, "first")
-	flow := visit(t, vs)
-	await(t, "the nodes show the first certificate", func() bool { return flow.saw(vs, "first") })
+	setClientCert(first, "first")
+	flow := startRequestFlow(t, vs)
+	await(t, "the nodes present the first certificate", func() bool { return flow.saw(vs, "first") })
 	flow.stop()
-	flow = visit(t, vs)
+	flow = startRequestFlow(t, vs)
 	await(t, "requests flow", func() bool { return flow.saw(vs, "first") })
-	show(second, "second")
-	await(t, "the nodes show the second certificate", func() bool { return flow.saw(vs, "second") })
+	setClientCert(second, "second")
+	await(t, "the nodes present the second certificate", func() bool { return flow.saw(vs, "second") })
 	flow.stop()
 	if len(flow.failed) > 0 {
-		t.Errorf("%d requests were lost, such as %s; seen were %v", len(flow.failed), flow.failed[0], flow.seen)
+		t.Errorf("%d requests failed, first: %s; responses: %v", len(flow.failed), flow.failed[0], flow.seen)
 	}
 	if text := f.must(t, "origin", "health", host); strings.Count(text, "CN=second") != 2 || strings.Contains(text, "CN=first") {
-		t.Errorf("origin health says:\n%s", text)
+		t.Errorf("origin health output:\n%s", text)
 	}
 
 	f.must(t, "host", "set", host, "--health-path", "/healthz", "--health-interval", "1s")
 	origins[0].stop()
-	await(t, "every node says that the origin is out", func() bool { return len(f.outAt(t, host, origins[0].url())) == len(vs) })
+	await(t, "every node has ejected the origin", func() bool { return len(f.ejections(t, host, origins[0].url())) == len(vs) })
 	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()), "out at 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "out") {
-		t.Errorf("origin health says:\n%s", text)
+		t.Errorf("origin health output:\n%s", text)
 	}
 	for _, v := range vs {
 		for range 4 {
-			v.wants(t, http.StatusOK, "/")
+			v.expect(t, http.StatusOK, "/")
 		}
 	}
 	origins[0].start()
-	await(t, "the origin is back", func() bool { return len(f.outAt(t, host, origins[0].url())) == 0 })
+	await(t, "the origin is back", func() bool { return len(f.ejections(t, host, origins[0].url())) == 0 })
 }

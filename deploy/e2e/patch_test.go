@@ -15,20 +15,22 @@ import (
 
 const chapterEmergency = "Emergency patch"
 
-// machine is an edge host with an operating system of its own. The test does there what systemd does by the units of deploy/systemd.
+// machine is a node with a simulated operating system. The test performs the actions of the units in deploy/systemd.
 type machine struct {
 	*runningEdge
 	system *patchtest.Root
 	up     bool
 	boots  int
-	// patcher is edgefleet-patch.service, and ended is closed when it has ended; request is the last one that edgefleet-patch.path saw.
+	// patcher stands in for edgefleet-patch.service, and exited is closed when it exits. request is the last request
+	// seen by the simulated edgefleet-patch.path.
 	patcher *exec.Cmd
-	ended   chan struct{}
+	exited  chan struct{}
 	request string
 }
 
-// ask is what the commands of the configuration do: they ask the test, and wait until it did its work.
-const ask = `touch "$(dirname "$0")/$1"
+// hookScript implements the configured stop, start and reboot commands. It signals the test through a file and waits
+// for the file to be removed.
+const hookScript = `touch "$(dirname "$0")/$1"
 while [ -e "$(dirname "$0")/$1" ]; do sleep 0.05; done
 `
 
@@ -37,7 +39,7 @@ func newMachine(t *testing.T, m *member, id, root string) *machine {
 	c := &machine{runningEdge: &runningEdge{edge: newEdge(t, id, m), log: &buffer{}}, system: patchtest.New(t), up: true}
 	c.system.AddPackage("stable", "liba", "1.0", "", "")
 	c.system.Install("liba")
-	write(t, filepath.Join(c.system.Work, "ask.sh"), ask)
+	write(t, filepath.Join(c.system.Work, "ask.sh"), hookScript)
 	c.configure("heartbeat_interval: 1s", "poll_interval: 5s", "log_level: warn", "updates_root_file: "+root,
 		fmt.Sprintf("patch: {dir: %s/patch, root: %s, stop: [sh, %[1]s/ask.sh, stop], start: [sh, %[1]s/ask.sh, start], reboot: [sh, %[1]s/ask.sh, reboot]}", c.system.Work, c.system.Dir))
 	c.start(m.must("node", "join-token"))
@@ -48,12 +50,12 @@ func newMachine(t *testing.T, m *member, id, root string) *machine {
 	return c
 }
 
-// systemd does what is to be done now.
+// systemd performs any pending hook and starts the patcher on a new request.
 func (c *machine) systemd() {
 	c.t.Helper()
-	c.asked("stop", c.halt)
-	c.asked("start", c.boot)
-	c.asked("reboot", func() {
+	c.handleHook("stop", c.halt)
+	c.handleHook("start", c.boot)
+	c.handleHook("reboot", func() {
 		c.kill()
 		c.halt()
 		c.boots++
@@ -68,10 +70,10 @@ func (c *machine) systemd() {
 	}
 }
 
-// asked does something if a command of the configuration waits for it.
-func (c *machine) asked(what string, do func()) {
+// handleHook calls do if the named hook is waiting.
+func (c *machine) handleHook(hook string, do func()) {
 	c.t.Helper()
-	path := filepath.Join(c.system.Work, what)
+	path := filepath.Join(c.system.Work, hook)
 	if _, err := os.Stat(path); err != nil {
 		return
 	}
@@ -81,7 +83,7 @@ func (c *machine) asked(what string, do func()) {
 	}
 }
 
-// halt ends the node, and boot starts it, if that is not done yet.
+// halt stops the node and boot starts it. Both are idempotent.
 func (c *machine) halt() {
 	if c.up {
 		c.stop()
@@ -99,14 +101,14 @@ func (c *machine) boot() {
 // patch starts edgefleet-patch.service.
 func (c *machine) patch() {
 	c.t.Helper()
-	c.patcher, c.ended = program("edgesupervisor", c.system.Env(), "patch", "--config", c.file()), make(chan struct{})
+	c.patcher, c.exited = program("edgesupervisor", c.system.Env(), "patch", "--config", c.file()), make(chan struct{})
 	c.patcher.Stdout, c.patcher.Stderr = c.log, c.log
 	if err := c.patcher.Start(); err != nil {
 		c.t.Fatal(err)
 	}
 	go func() {
-		_ = c.patcher.Wait() // the host reports how it ended
-		close(c.ended)
+		_ = c.patcher.Wait() // the node reports the result
+		close(c.exited)
 	}()
 }
 
@@ -115,42 +117,42 @@ func (c *machine) patching() bool {
 		return false
 	}
 	select {
-	case <-c.ended:
+	case <-c.exited:
 		return false
 	default:
 		return true
 	}
 }
 
-// kill ends edgefleet-patch.service at once.
+// kill kills edgefleet-patch.service.
 func (c *machine) kill() {
 	if c.patching() {
-		_ = c.patcher.Process.Kill() // it may just have ended
-		<-c.ended
+		_ = c.patcher.Process.Kill() // it may have just exited
+		<-c.exited
 	}
 }
 
-// patched are two hosts that one control plane patches.
-type patched struct {
+// patchCluster is a control plane with two nodes to patch.
+type patchCluster struct {
 	*member
-	t     *testing.T
-	hosts []*machine
+	t        *testing.T
+	machines []*machine
 }
 
-// becomes lets the hosts go on until the last rollout is in a state.
-func (p patched) becomes(state fleet.NodeRolloutState) fleet.NodeRollout {
+// awaitRollout drives the machines until the latest rollout is in the given state.
+func (p patchCluster) awaitRollout(state fleet.NodeRolloutState) fleet.NodeRollout {
 	p.t.Helper()
 	var r fleet.NodeRollout
-	there := func() bool {
-		away := 0
-		for _, c := range p.hosts {
+	reached := func() bool {
+		down := 0
+		for _, c := range p.machines {
 			c.systemd()
 			if !c.up {
-				away++
+				down++
 			}
 		}
-		if away > 1 {
-			p.t.Errorf("%d hosts are away at one time", away)
+		if down > 1 {
+			p.t.Errorf("%d nodes are down at the same time", down)
 		}
 		all, err := client.Get[client.Page[fleet.NodeRollout]](p.t.Context(), p.client(), "/v1/rollouts", nil)
 		if err != nil || len(all.Items) == 0 {
@@ -158,53 +160,53 @@ func (p patched) becomes(state fleet.NodeRolloutState) fleet.NodeRollout {
 		}
 		r = all.Items[0]
 		if r.State != state && r.State.IsTerminal() {
-			for _, c := range p.hosts {
+			for _, c := range p.machines {
 				p.t.Log(c.id, c.log)
 			}
 			p.t.Fatalf("the rollout is %s (%s: %s)", r.State, r.Cause, r.Detail)
 		}
 		return r.State == state
 	}
-	if !within(p.t, there) { // an emergency's canary alone takes a minute
-		await(p.t, "the rollout is "+string(state), there)
+	if !eventually(p.t, reached) { // an emergency canary alone takes a minute, so allow a second timeout
+		await(p.t, "the rollout is "+string(state), reached)
 	}
 	return r
 }
 
-// installed holds what the hosts installed, in order, and how often they were rebooted against what they should have.
-func (p patched) installed(versions string, boots int) {
+// checkInstalled verifies each machine's sequence of installed versions and its number of reboots.
+func (p patchCluster) checkInstalled(versions string, boots int) {
 	p.t.Helper()
-	for _, c := range p.hosts {
+	for _, c := range p.machines {
 		if got := strings.Join(strings.Fields(c.system.Read("log")), " "); got != versions || c.boots != boots {
-			p.t.Errorf("host %s installed %q, and was rebooted %d times; want %q, and %d", c.id, got, c.boots, versions, boots)
+			p.t.Errorf("node %s installed %q with %d reboots, want %q with %d", c.id, got, c.boots, versions, boots)
 		}
 	}
 }
 
-func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
+func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 	if testing.Short() {
-		t.Skip("two hosts are patched and rebooted")
+		t.Skip("patches and reboots two nodes")
 	}
 	t.Parallel()
-	p := patched{member: newMember(t, "m1"), t: t}
+	p := patchCluster{member: newMember(t, "m1"), t: t}
 	p.initialize()
 	p.start()
-	r := openRunbook(t).on("Patch the edge hosts", p.member, p.env())
-	does := func(line string) {
+	r := openRunbook(t).chapterOn("Patch the edge hosts", p.member, p.env())
+	mustShell := func(line string) {
 		t.Helper()
 		if res := r.shell(line); res.code != fleet.ExitOK {
 			t.Fatalf("%s: %s%s", line, res.stdout, res.stderr)
 		}
 	}
 	const sign = "fleetctl release key sign releases.json --key anna.key"
-	does("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new anna.key) --online $(fleetctl release key online)")
-	does(sign + " && fleetctl release key root releases.json > root.json")
+	mustShell("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new anna.key) --online $(fleetctl release key online)")
+	mustShell(sign + " && fleetctl release key root releases.json > root.json")
 	write(t, filepath.Join(r.dir, "policy.json"), `{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "hold_timeout_seconds": 600, "min_requests": 0}`)
-	does("fleetctl rollout policy default --file policy.json")
+	mustShell("fleetctl rollout policy default --file policy.json")
 	for _, id := range []string{"n1", "n2"} {
-		p.hosts = append(p.hosts, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))
+		p.machines = append(p.machines, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))
 	}
-	await(t, "the hosts say what they are", func() bool {
+	await(t, "the nodes report their operating system", func() bool {
 		all, err := client.All[fleet.Node](t.Context(), p.client(), "/v1/nodes", nil)
 		ready := 0
 		for _, n := range all {
@@ -215,51 +217,51 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 		return err == nil && ready == 2
 	})
 
-	// The archive does not have the packages yet.
-	r.does("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
+	// The package archive does not have the packages yet.
+	r.mustRun("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
 		"openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2", "liba=1.1")
-	does(sign)
-	r.does("fleetctl release publish releases.json")
-	r.says(r.does("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes", "there is no way back")
-	r.does("fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'")
-	if failed := p.becomes(fleet.NodeRolloutFailed); failed.Cause != fleet.CauseCanaryFailed || !strings.Contains(failed.Detail, "Version '1.1' for 'liba' was not found") {
-		t.Errorf("the rollout ended for %s: %s", failed.Cause, failed.Detail)
+	mustShell(sign)
+	r.mustRun("fleetctl release publish releases.json")
+	r.expectContains(r.mustRun("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes", "there is no way back")
+	r.mustRun("fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'")
+	if failed := p.awaitRollout(fleet.NodeRolloutFailed); failed.Cause != fleet.CauseCanaryFailed || !strings.Contains(failed.Detail, "Version '1.1' for 'liba' was not found") {
+		t.Errorf("got cause %s: %s", failed.Cause, failed.Detail)
 	}
-	r.says(r.does("fleetctl rollout nodes"), "failed")
-	r.says(p.must("incident", "list"), "patch plan 2027-07-openssl failed")
-	if p.hosts[0].request != "" && p.hosts[1].request != "" {
-		t.Error("the plan that failed on the first host reached the other one")
+	r.expectContains(r.mustRun("fleetctl rollout nodes"), "failed")
+	r.expectContains(p.must("incident", "list"), "patch plan 2027-07-openssl failed")
+	if p.machines[0].request != "" && p.machines[1].request != "" {
+		t.Error("the plan reached the second node after failing on the first")
 	}
-	p.installed("liba 1.0", 0)
+	p.checkInstalled("liba 1.0", 0)
 
-	for _, c := range p.hosts {
+	for _, c := range p.machines {
 		c.system.AddPackage("stable-security", "liba", "1.1", "", "")
 	}
-	r.does("fleetctl rollout retry --reason 'the mirror is back'")
-	p.becomes(fleet.NodeRolloutSucceeded)
-	p.installed("liba 1.0 liba 1.1", 1)
+	r.mustRun("fleetctl rollout retry --reason 'the mirror is back'")
+	p.awaitRollout(fleet.NodeRolloutSucceeded)
+	p.checkInstalled("liba 1.0 liba 1.1", 1)
 
-	// By hand it finds the signed plan, and that there is nothing left to do.
-	r.does("edgesupervisor patch 2027-07-openssl", "patch ", "patch --config "+p.hosts[0].file()+" ")
-	p.installed("liba 1.0 liba 1.1", 1)
+	// A manual run finds the signed plan and has nothing left to do.
+	r.mustRun("edgesupervisor patch 2027-07-openssl", "patch ", "patch --config "+p.machines[0].file()+" ")
+	p.checkInstalled("liba 1.0 liba 1.1", 1)
 
-	e := openRunbook(t).on(chapterEmergency, p.member, p.env())
+	e := openRunbook(t).chapterOn(chapterEmergency, p.member, p.env())
 	e.dir = r.dir
-	for _, c := range p.hosts {
+	for _, c := range p.machines {
 		c.system.AddPackage("stable-security", "liba", "1.2", "", "")
 	}
-	e.does("fleetctl release patch add releases.json 2027-08-kernel --for CVE-2027-2345 --severity critical --os 'debian 12' --package linux-image-6.1.0-40-amd64=6.1.170-1 --reboot",
+	e.mustRun("fleetctl release patch add releases.json 2027-08-kernel --for CVE-2027-2345 --severity critical --os 'debian 12' --package linux-image-6.1.0-40-amd64=6.1.170-1 --reboot",
 		"linux-image-6.1.0-40-amd64=6.1.170-1", "liba=1.2")
-	does(sign)
-	e.does("fleetctl release publish releases.json")
-	e.says(e.does("fleetctl rollout plan 2027-08-kernel --emergency"), "to 2 nodes")
-	e.does("fleetctl rollout start 2027-08-kernel --emergency --supersede --yes --reason 'CVE-2027-2345'")
-	p.becomes(fleet.NodeRolloutActive)
-	e.does("fleetctl rollout promote --full --yes --reason 'it is exploited'")
-	p.becomes(fleet.NodeRolloutSucceeded)
-	p.installed("liba 1.0 liba 1.1 liba 1.2", 2)
-	e.says(e.does("fleetctl rollout status -w"), "succeeded")
-	if left := e.left[chapterEmergency]; len(left) > 0 {
-		t.Errorf("nothing executes %q", left)
+	mustShell(sign)
+	e.mustRun("fleetctl release publish releases.json")
+	e.expectContains(e.mustRun("fleetctl rollout plan 2027-08-kernel --emergency"), "to 2 nodes")
+	e.mustRun("fleetctl rollout start 2027-08-kernel --emergency --supersede --yes --reason 'CVE-2027-2345'")
+	p.awaitRollout(fleet.NodeRolloutActive)
+	e.mustRun("fleetctl rollout promote --full --yes --reason 'it is exploited'")
+	p.awaitRollout(fleet.NodeRolloutSucceeded)
+	p.checkInstalled("liba 1.0 liba 1.1 liba 1.2", 2)
+	e.expectContains(e.mustRun("fleetctl rollout status -w"), "succeeded")
+	if left := e.pending[chapterEmergency]; len(left) > 0 {
+		t.Errorf("runbook commands not executed: %q", left)
 	}
 }

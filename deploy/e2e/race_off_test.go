@@ -5,8 +5,8 @@ package e2e_test
 import "time"
 
 const (
-	// race says that the programs are built with the race detector, as this test is.
+	// race reports whether the test, and therefore the binaries, are built with the race detector.
 	race = false
-	// patience is how long a test waits for something that takes a fraction of it.
-	patience = 60 * time.Second
+	// waitTimeout is the default timeout for operations that normally take a fraction of it.
+	waitTimeout = 60 * time.Second
 )

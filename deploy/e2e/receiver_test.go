@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// receiver is a customer's webhook.
+// receiver is a customer's webhook endpoint.
 type receiver struct {
 	*httptest.Server
 	t *testing.T
@@ -45,10 +45,10 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 	var evs []fleet.Event
 	if err := r.verify.Verify(body, req.Header); err != nil {
-		r.t.Errorf("a webhook does not verify: %v", err)
+		r.t.Errorf("verify webhook signature: %v", err)
 	}
 	if err := json.Unmarshal(body, &evs); err != nil {
-		r.t.Errorf("a webhook: %v", err)
+		r.t.Errorf("decode webhook body: %v", err)
 	}
 	r.bodies = append(r.bodies, body...)
 	for _, e := range evs {
@@ -56,20 +56,21 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// heard reports whether an event arrived whose id begins so: with a node, or with what a notice is about.
-func (r *receiver) heard(begins string) bool {
+// received reports whether an event with the given ID prefix has arrived. IDs start with a node ID or a notice's
+// subject.
+func (r *receiver) received(prefix string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id := range r.events {
-		if strings.HasPrefix(string(id), begins) {
+		if strings.HasPrefix(string(id), prefix) {
 			return true
 		}
 	}
 	return false
 }
 
-// integrate has the tenant's events sent to a receiver whose address and headers have secrets.
-func (s *secrets) integrate() {
+// addWebhook sends the tenant's events to a receiver whose URL and headers contain secrets.
+func (s *secrets) addWebhook() {
 	s.t.Helper()
 	ctx := s.t.Context()
 	s.receiver = newReceiver(s.t)
@@ -82,18 +83,18 @@ func (s *secrets) integrate() {
 		ID: "siem", URL: s.receiver.URL + "/" + address, Headers: map[string]string{"Authorization": "Bearer " + header},
 		Spec: &fleet.IntegrationSpec{CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.receiver.Certificate().Raw}))},
 	}
-	made, err := client.Post[client.IntegrationCreated](ctx, s.tenant(s.t), tenantPath(s.Tenant, "integrations"), in)
+	created, err := client.Post[client.IntegrationCreated](ctx, s.tenant(s.t), tenantPath(s.Tenant, "integrations"), in)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	verify, err := standardwebhooks.NewWebhook(made.Secret)
+	verify, err := standardwebhooks.NewWebhook(created.Secret)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.receiver.mu.Lock()
 	s.receiver.verify = verify
 	s.receiver.mu.Unlock()
-	s.value(classReceiver, "address", []byte(address))
-	s.value(classReceiver, "header", []byte(header))
-	s.value(classReceiver, "signing secret", []byte(strings.TrimPrefix(made.Secret, "whsec_")))
+	s.addValue(classReceiver, "address", []byte(address))
+	s.addValue(classReceiver, "header", []byte(header))
+	s.addValue(classReceiver, "signing secret", []byte(strings.TrimPrefix(created.Secret, "whsec_")))
 }

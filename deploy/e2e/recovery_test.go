@@ -18,31 +18,31 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// disaster is a whole fleet of its own that loses its control plane while visitors come.
-type disaster struct {
-	*wholeFleet
+// loadedFleet is a dedicated fleet under continuous traffic, for tests that disrupt the control plane.
+type loadedFleet struct {
+	*devFleet
 	t        *testing.T
 	control  devfleet.Control
-	visitors []visitor
+	clients  []edgeClient
 	recovery string
-	// page is of the last attack that followed saw arrive.
+	// page identifies the last attack sent by checkPropagation.
 	page string
-	// stop ends the visits; visits counts those that were answered, failed keeps those that were not.
-	stop   context.CancelFunc
-	done   sync.WaitGroup
-	visits atomic.Int64
-	mu     sync.Mutex
-	failed []string
+	// stop ends the traffic. requests counts all requests, and failed describes those that failed.
+	stop     context.CancelFunc
+	done     sync.WaitGroup
+	requests atomic.Int64
+	mu       sync.Mutex
+	failed   []string
 }
 
-func newDisaster(t *testing.T, flags ...string) *disaster {
+func newLoadedFleet(t *testing.T, flags ...string) *loadedFleet {
 	t.Helper()
 	home := t.TempDir()
 	f, err := startFleet(filepath.Join(home, "home"), append([]string{"--members", "3", "--nodes", "2"}, flags...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &disaster{wholeFleet: f, t: t, control: devfleet.Control{Dir: f.dir}, visitors: f.visitors(t, f.Host), recovery: filepath.Join(home, "recovery.key")}
+	d := &loadedFleet{devFleet: f, t: t, control: devfleet.Control{Dir: f.dir}, clients: f.edgeClients(t, f.Host), recovery: filepath.Join(home, "recovery.key")}
 	t.Cleanup(func() {
 		if err := f.stop(); err != nil {
 			t.Error(err)
@@ -52,19 +52,19 @@ func newDisaster(t *testing.T, flags ...string) *disaster {
 	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context()))
 	d.stop = stop
 	t.Cleanup(func() { stop(); d.done.Wait() })
-	for _, v := range d.visitors {
-		d.done.Go(func() { d.visit(ctx, v) })
+	for _, v := range d.clients {
+		d.done.Go(func() { d.sendTraffic(ctx, v) })
 	}
 	return d
 }
 
-func (d *disaster) data(member string) string { return filepath.Join(d.dir, "data", member) }
-func (d *disaster) config(member string) string {
+func (d *loadedFleet) data(member string) string { return filepath.Join(d.dir, "data", member) }
+func (d *loadedFleet) config(member string) string {
 	return filepath.Join(d.dir, "config", member+".yaml")
 }
 
-// visit makes one request after the other; each must be answered by the origin.
-func (d *disaster) visit(ctx context.Context, v visitor) {
+// sendTraffic sends requests until ctx is done. Each must reach the origin.
+func (d *loadedFleet) sendTraffic(ctx context.Context, v edgeClient) {
 	for ctx.Err() == nil {
 		status, body, err := v.get(context.WithoutCancel(ctx), "https", "/visit")
 		if err != nil || status != http.StatusOK || !strings.Contains(body, "saw GET /visit") {
@@ -72,7 +72,7 @@ func (d *disaster) visit(ctx context.Context, v visitor) {
 			d.failed = append(d.failed, fmt.Sprintf("%s: %d %v %.100q", v.edge, status, err, body))
 			d.mu.Unlock()
 		}
-		d.visits.Add(1)
+		d.requests.Add(1)
 		select {
 		case <-ctx.Done():
 		case <-time.After(20 * time.Millisecond):
@@ -80,7 +80,7 @@ func (d *disaster) visit(ctx context.Context, v visitor) {
 	}
 }
 
-func (d *disaster) env() []string {
+func (d *loadedFleet) env() []string {
 	var addrs []string
 	for _, m := range d.Members {
 		addrs = append(addrs, m.API)
@@ -88,8 +88,8 @@ func (d *disaster) env() []string {
 	return []string{"FLEETCTL_ADDR=" + strings.Join(addrs, ","), "FLEETCTL_CACERT=" + d.CACert, "FLEETCTL_TOKEN=" + d.Token}
 }
 
-// ctl runs fleetctl, until it works if patient is set, and returns its output.
-func (d *disaster) ctl(args ...string) string {
+// ctl retries a fleetctl command until it succeeds and returns its output.
+func (d *loadedFleet) ctl(args ...string) string {
 	d.t.Helper()
 	var last result
 	await(d.t, "fleetctl "+strings.Join(args, " "), func() bool {
@@ -99,8 +99,8 @@ func (d *disaster) ctl(args ...string) string {
 	return strings.TrimSpace(last.stdout)
 }
 
-// must runs controlplane.
-func (d *disaster) must(args ...string) result {
+// must runs a controlplane command that must succeed.
+func (d *loadedFleet) must(args ...string) result {
 	d.t.Helper()
 	r := run(d.t, "controlplane", nil, args...)
 	if r.code != 0 {
@@ -109,7 +109,7 @@ func (d *disaster) must(args ...string) result {
 	return r
 }
 
-func (d *disaster) do(verb string, members ...string) {
+func (d *loadedFleet) do(verb string, members ...string) {
 	d.t.Helper()
 	for _, m := range members {
 		if err := d.control.Do(d.t.Context(), verb, m); err != nil {
@@ -118,14 +118,14 @@ func (d *disaster) do(verb string, members ...string) {
 	}
 }
 
-// join brings a member back on an empty directory.
-func (d *disaster) join(member string) {
+// join rejoins a member with an empty data directory.
+func (d *loadedFleet) join(member string) {
 	d.t.Helper()
 	d.must("join", "--config", d.config(member), "--token", d.ctl("cluster", "join-token"), "--address", d.Members[0].API)
 	d.do("start", member)
 }
 
-func (d *disaster) status() client.ClusterStatus {
+func (d *loadedFleet) status() client.ClusterStatus {
 	d.t.Helper()
 	var s client.ClusterStatus
 	if err := json.Unmarshal([]byte(d.ctl("cluster", "status", "-o", "json")), &s); err != nil {
@@ -134,9 +134,9 @@ func (d *disaster) status() client.ClusterStatus {
 	return s
 }
 
-// followed makes a change and an attack, and waits until every node runs the one, in a later incarnation than before,
-// and the event of the other has arrived.
-func (d *disaster) followed(before uint64) (incarnation uint64) {
+// checkPropagation adds a rule and sends an attack. It waits until every node runs the rule in an incarnation later
+// than before and the attack's event has arrived.
+func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	d.t.Helper()
 	word := marker("forbidden")
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the disaster"}
@@ -149,41 +149,41 @@ func (d *disaster) followed(before uint64) (incarnation uint64) {
 	await(d.t, "the rule is live on every node", func() bool {
 		var err error
 		last, err = client.Get[client.RulesetStatus](d.t.Context(), tenant, tenantPath(d.Tenant, "ruleset/status"), nil)
-		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.visitors) && last.Live == last.Nodes && len(last.Waiting) == 0
+		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) && last.Live == last.Nodes && len(last.Waiting) == 0
 	})
-	for _, v := range d.visitors {
-		v.wants(d.t, http.StatusForbidden, "/?say="+word)
+	for _, v := range d.clients {
+		v.expect(d.t, http.StatusForbidden, "/?say="+word)
 	}
 	d.page = marker("attack")
-	d.visitors[0].wants(d.t, http.StatusForbidden, attack(d.page))
+	d.clients[0].expect(d.t, http.StatusForbidden, attack(d.page))
 	await(d.t, "the event arrives", func() bool { _, ok := eventOf(d.t, tenant, d.Tenant, d.page); return ok })
 	return last.Version.Incarnation
 }
 
-// noticed ends the visits and holds that none failed.
-func (d *disaster) noticed() {
+// checkTraffic stops the traffic and verifies that no request failed.
+func (d *loadedFleet) checkTraffic() {
 	d.t.Helper()
 	d.stop()
 	d.done.Wait()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if n := d.visits.Load(); len(d.failed) > 0 || n < 100 {
-		d.t.Errorf("%d of %d visits failed: %.5v", len(d.failed), n, d.failed)
+	if n := d.requests.Load(); len(d.failed) > 0 || n < 100 {
+		d.t.Errorf("%d of %d requests failed: %.5v", len(d.failed), n, d.failed)
 	}
 }
 
-func TestTrafficDoesNotNoticeThatTheControlPlaneIsLostAndBroughtBack(t *testing.T) {
+func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a whole fleet takes a while")
+		t.Skip("starts a fleet")
 	}
-	d := newDisaster(t)
+	d := newLoadedFleet(t)
 	file := filepath.Join(t.TempDir(), "edgefleet.snapshot")
 	d.ctl("cluster", "snapshot", "save", file)
 	if out := d.ctl("cluster", "snapshot", "inspect", file); !strings.Contains(out, "state hash") || !strings.Contains(out, "nodes            2") {
-		t.Errorf("inspect says:\n%s", out)
+		t.Errorf("inspect output:\n%s", out)
 	}
 
-	// Every member is gone, with its disk; what is left are the snapshot, the KEK and the recovery key.
+	// Lose every member and its disk. Only the snapshot, the KEK and the recovery key remain.
 	d.do("kill", "m1", "m2", "m3")
 	for _, m := range d.Members {
 		if err := os.RemoveAll(d.data(m.ID)); err != nil {
@@ -192,19 +192,19 @@ func TestTrafficDoesNotNoticeThatTheControlPlaneIsLostAndBroughtBack(t *testing.
 	}
 	wrong := filepath.Join(t.TempDir(), "wrong.yaml")
 	write(t, wrong, strings.ReplaceAll(string(read(t, d.config("m1"))), "m1.kek", "nobody.kek"))
-	run(t, "controlplane", nil, "init", "--config", wrong, "--from-snapshot", file, "--recovery-key", d.recovery, "--yes").says(t, fleet.ExitNotFound, "from escrow")
+	run(t, "controlplane", nil, "init", "--config", wrong, "--from-snapshot", file, "--recovery-key", d.recovery, "--yes").expectError(t, fleet.ExitNotFound, "from escrow")
 	if _, err := os.Stat(d.data("m1")); !os.IsNotExist(err) {
-		t.Errorf("a refused init left something behind: %v", err)
+		t.Errorf("failed init left a data directory: %v", err)
 	}
 	out := d.must("init", "--config", d.config("m1"), "--from-snapshot", file, "--recovery-key", d.recovery, "--yes").stdout
 	var e struct {
 		StateHash string `json:"state_hash"`
 	}
 	if err := json.Unmarshal([]byte(d.ctl("cluster", "snapshot", "inspect", file, "-o", "json")), &e); err != nil || e.StateHash == "" || !strings.Contains(out, e.StateHash) {
-		t.Errorf("init does not say the state hash %q of the snapshot: %v\n%s", e.StateHash, err, out)
+		t.Errorf("init did not print the snapshot's state hash %q: %v\n%s", e.StateHash, err, out)
 	}
 	d.do("start", "m1")
-	restored := d.followed(1)
+	restored := d.checkPropagation(1)
 	d.join("m2")
 	d.join("m3")
 	await(t, "three members vote", func() bool {
@@ -217,23 +217,23 @@ func TestTrafficDoesNotNoticeThatTheControlPlaneIsLostAndBroughtBack(t *testing.
 		return voters == 3
 	})
 	d.ctl("audit", "verify")
-	// What a node sends next says that this member lacks what was before.
-	d.visitors[0].wants(t, http.StatusForbidden, attack(marker("later")))
+	// A new event reveals to the joined members that they are missing earlier events.
+	d.clients[0].expect(t, http.StatusForbidden, attack(marker("later")))
 	for _, m := range d.Members[1:] {
-		alone := d.client(t, d.TenantToken, m.API)
-		await(t, m.ID+" has fetched the event of before it joined", func() bool { _, ok := eventOf(t, alone, d.Tenant, d.page); return ok })
+		memberClient := d.client(t, d.TenantToken, m.API)
+		await(t, m.ID+" has fetched the event from before it joined", func() bool { _, ok := eventOf(t, memberClient, d.Tenant, d.page); return ok })
 	}
 
-	// Two of three members are lost for ever.
+	// Lose two of three members permanently.
 	d.do("kill", "m2", "m3")
 	d.do("kill", "m1")
 	peers := "m1=" + strings.Replace(d.Members[0].API, ":8440", ":8441", 1)
 	if r := run(t, "controlplane", nil, "recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery); r.code != fleet.ExitFailure || !strings.Contains(r.stderr, "Left out: [m2 m3]") || !strings.Contains(r.stderr, "say --yes. Nothing was changed") {
-		t.Errorf("without a confirmation: %d %s", r.code, r.stderr)
+		t.Errorf("recover without --yes: %d %s", r.code, r.stderr)
 	}
 	d.must("recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery, "--yes")
 	d.do("start", "m1")
-	if recovered := d.followed(restored); recovered <= restored {
+	if recovered := d.checkPropagation(restored); recovered <= restored {
 		t.Errorf("incarnation %d after %d", recovered, restored)
 	}
 	if s := d.status(); len(s.Members) != 1 || s.Leader != "m1" {
@@ -241,7 +241,7 @@ func TestTrafficDoesNotNoticeThatTheControlPlaneIsLostAndBroughtBack(t *testing.
 	}
 	d.ctl("audit", "verify")
 
-	// A restore into the running cluster takes back what came since.
+	// A restore into the running cluster discards later changes.
 	d.ctl("cluster", "snapshot", "restore", file, "--recovery-key", d.recovery, "--yes")
 	await(t, "the rules are those of the snapshot", func() bool {
 		rules, err := client.All[fleet.Rule](t.Context(), d.tenant(t), tenantPath(d.Tenant, "rules"), nil)
@@ -252,6 +252,6 @@ func TestTrafficDoesNotNoticeThatTheControlPlaneIsLostAndBroughtBack(t *testing.
 		}
 		return err == nil
 	})
-	d.followed(restored + 1)
-	d.noticed()
+	d.checkPropagation(restored + 1)
+	d.checkTraffic()
 }

@@ -7,55 +7,55 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-// members adds m4, replaces m3 by it when m3's host is gone, has a new m3 join, and removes m4 again.
-func (l *life) members() {
+// members adds m4, removes m3 after its machine fails, joins a new m3 and removes m4.
+func (l *runbookEnv) members() {
 	const chapter = "Add, remove and replace a member"
 	m4 := l.member("m4")
-	r := l.on(chapter, l.m1, l.m1.env())
-	r.says(r.does("fleetctl cluster members"), "m1", "m2", "m3")
-	r.does("fleetctl cluster add m4 > token")
-	r.at = m4
-	r.does("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token TOKEN", "FIRST:8440", l.m1.at(8440), "TOKEN", r.kept())
-	r.does("controlplane run --config /etc/edgefleet/controlplane.yaml")
-	l.voters(4)
-	r.does("fleetctl cluster transfer-leader")
-	r.does("fleetctl cluster transfer-leader --to m2")
+	r := l.chapterOn(chapter, l.m1, l.m1.env())
+	r.expectContains(r.mustRun("fleetctl cluster members"), "m1", "m2", "m3")
+	r.mustRun("fleetctl cluster add m4 > token")
+	r.member = m4
+	r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token TOKEN", "FIRST:8440", l.m1.at(8440), "TOKEN", r.savedToken())
+	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
+	l.awaitVoters(4)
+	r.mustRun("fleetctl cluster transfer-leader")
+	r.mustRun("fleetctl cluster transfer-leader --to m2")
 	await(l.t, "m2 leads", func() bool {
 		s, err := client.Get[client.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		return err == nil && s.Leader == "m2"
 	})
 
 	kill(l.t, l.m3)
-	r.does(`fleetctl cluster remove m3 --reason "its host burnt" --yes`)
-	l.voters(3)
-	r.says(r.does("fleetctl cluster status"), "m1", "m2", "m4")
+	r.mustRun(`fleetctl cluster remove m3 --reason "its host burnt" --yes`)
+	l.awaitVoters(3)
+	r.expectContains(r.mustRun("fleetctl cluster status"), "m1", "m2", "m4")
 
-	// A new host has its id.
+	// A new machine reuses the ID.
 	if err := os.RemoveAll(l.m3.data()); err != nil {
 		l.t.Fatal(err)
 	}
-	token := r.does("fleetctl cluster add m3")
+	token := r.mustRun("fleetctl cluster add m3")
 	if res := l.m3.controlplane("join", "--address", l.m1.at(8440), "--token", token); res.code != 0 {
 		l.t.Fatal(res.stderr)
 	}
 	l.m3.launch()
-	l.voters(4)
+	l.awaitVoters(4)
 
-	r.does(`fleetctl cluster remove m4 --reason "back to three" --yes`)
-	await(l.t, "m4 stops by itself", func() bool { return !m4.running() })
+	r.mustRun(`fleetctl cluster remove m4 --reason "back to three" --yes`)
+	await(l.t, "m4 exits", func() bool { return !m4.running() })
 	if err := m4.cmd.Wait(); err == nil || !strings.Contains(m4.log.String(), "join it again with a new token") {
-		l.t.Errorf("m4 ended with %v: %s", err, m4.log)
+		l.t.Errorf("m4 exited with %v: %s", err, m4.log)
 	}
-	l.voters(3)
+	l.awaitVoters(3)
 	l.m1.must("cluster", "transfer-leader", "--to", "m1")
-	leads(l.t, l.m1)
+	awaitLeader(l.t, l.m1)
 }
 
-// upgrade restarts a member, as if it had a new release.
-func (l *life) upgrade() {
-	r := l.on("Upgrade the control plane", l.m2, l.m1.env())
-	r.says(r.does("fleetctl cluster status"), "log format")
-	r.does("fleetctl cluster snapshot save before-the-upgrade.snapshot")
-	r.does("systemctl restart edgefleet-controlplane")
-	l.voters(3)
+// upgrade restarts a member as an upgrade would.
+func (l *runbookEnv) upgrade() {
+	r := l.chapterOn("Upgrade the control plane", l.m2, l.m1.env())
+	r.expectContains(r.mustRun("fleetctl cluster status"), "log format")
+	r.mustRun("fleetctl cluster snapshot save before-the-upgrade.snapshot")
+	r.mustRun("systemctl restart edgefleet-controlplane")
+	l.awaitVoters(3)
 }

@@ -7,118 +7,119 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// releases are those of the edge hosts' programs: two of three people sign them, and one person's key is stolen.
-func (l *life) releases() {
+// releases covers binary releases with two of three signers, and the theft of one signer's key.
+func (l *runbookEnv) releases() {
 	l.t.Helper()
 	for name, content := range map[string]string{"edgenode": "worker", "edgesupervisor": "supervisor", "sbom.json": "{}"} {
 		write(l.t, filepath.Join(l.dir, name), content)
 	}
-	r := l.on("Release programs for the edge hosts", l.m1, l.m1.env())
-	people := []string{"ANNA", r.does("fleetctl release key new anna.key")}
+	r := l.chapterOn("Release programs for the edge hosts", l.m1, l.m1.env())
+	signers := []string{"ANNA", r.mustRun("fleetctl release key new anna.key")}
 	for _, name := range []string{"bela", "carla", "dora"} {
-		people = append(people, strings.ToUpper(name), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
+		signers = append(signers, strings.ToUpper(name), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
 	}
-	people = append(people, "ONLINE", r.does("fleetctl release key online"))
-	r.does("fleetctl release key init releases.json --signer ANNA,BELA,CARLA --threshold 2 --online ONLINE", people...)
-	r.does("fleetctl release key sign releases.json --key anna.key")
+	signers = append(signers, "ONLINE", r.mustRun("fleetctl release key online"))
+	r.mustRun("fleetctl release key init releases.json --signer ANNA,BELA,CARLA --threshold 2 --online ONLINE", signers...)
+	r.mustRun("fleetctl release key sign releases.json --key anna.key")
 	if root := "fleetctl release key root releases.json"; r.shell(root).code == 0 {
-		l.t.Error("the signature of one person is enough")
+		l.t.Error("one signature was accepted, want two to be required")
 	}
-	l.signs(r, "bela")
-	r.does("fleetctl release key root releases.json > root.json")
+	l.sign(r, "bela")
+	r.mustRun("fleetctl release key root releases.json > root.json")
 
-	r.does("fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json")
-	r.says(r.does("fleetctl release key show releases.json"), "1.4.2", "0 of 2 signatures")
-	l.signs(r, "anna", "carla")
-	r.says(r.does("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"), "published: 1.4.2")
-	await(l.t, "a majority of the members holds the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
-	r.says(r.does("fleetctl release list"), "1.4.2", "linux/amd64")
+	r.mustRun("fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json")
+	r.expectContains(r.mustRun("fleetctl release key show releases.json"), "1.4.2", "0 of 2 signatures")
+	l.sign(r, "anna", "carla")
+	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"), "published: 1.4.2")
+	await(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
+	r.expectContains(r.mustRun("fleetctl release list"), "1.4.2", "linux/amd64")
 	l.rollouts()
-	r.says(r.does("fleetctl release export releases.tar"), "has the releases 1.4.2")
-	r.says(r.does("fleetctl release import releases.tar --trust root.json"), "published: 1.4.2")
-	r.does("fleetctl release eol 1.3.0 --at 2027-06-30", "1.3.0", "1.4.2")
+	r.expectContains(r.mustRun("fleetctl release export releases.tar"), "has the releases 1.4.2")
+	r.expectContains(r.mustRun("fleetctl release import releases.tar --trust root.json"), "published: 1.4.2")
+	r.mustRun("fleetctl release eol 1.3.0 --at 2027-06-30", "1.3.0", "1.4.2")
 
-	stolen := l.on("A release key is in the wrong hands", l.m1, l.m1.env())
-	stolen.does("fleetctl release pull releases.json")
-	stolen.says(stolen.does("fleetctl release key show releases.json"), "is signed")
-	stolen.does("fleetctl release key rotate releases.json --signer ANNA,BELA,DORA", people...)
-	stolen.does("fleetctl release key sign releases.json --key anna.key")
-	l.signs(r, "bela")
-	stolen.does("fleetctl release publish releases.json")
-	online := stolen.does("fleetctl release key online --new --reason 'm2 was broken into'")
-	stolen.does("fleetctl release key rotate releases.json --online ONLINE", "ONLINE", online)
-	l.signs(r, "anna", "dora")
-	stolen.says(r.shell("fleetctl release publish releases.json").stdout, "published: 1.4.2")
-	stolen.says(stolen.does("fleetctl release list"), "1.4.2")
+	stolen := l.chapterOn("A release key is in the wrong hands", l.m1, l.m1.env())
+	stolen.mustRun("fleetctl release pull releases.json")
+	stolen.expectContains(stolen.mustRun("fleetctl release key show releases.json"), "is signed")
+	stolen.mustRun("fleetctl release key rotate releases.json --signer ANNA,BELA,DORA", signers...)
+	stolen.mustRun("fleetctl release key sign releases.json --key anna.key")
+	l.sign(r, "bela")
+	stolen.mustRun("fleetctl release publish releases.json")
+	online := stolen.mustRun("fleetctl release key online --new --reason 'm2 was broken into'")
+	stolen.mustRun("fleetctl release key rotate releases.json --online ONLINE", "ONLINE", online)
+	l.sign(r, "anna", "dora")
+	stolen.expectContains(r.shell("fleetctl release publish releases.json").stdout, "published: 1.4.2")
+	stolen.expectContains(stolen.mustRun("fleetctl release list"), "1.4.2")
 
-	r.does("fleetctl release key rotate releases.json")
-	r.does("fleetctl release withdraw releases.json 1.4.2")
-	if refused := r.shell("fleetctl release key sign releases.json --key carla.key"); !strings.Contains(refused.stderr, "may sign neither") {
-		l.t.Errorf("the stolen key signs: %s%s", refused.stdout, refused.stderr)
+	r.mustRun("fleetctl release key rotate releases.json")
+	r.mustRun("fleetctl release withdraw releases.json 1.4.2")
+	if rejected := r.shell("fleetctl release key sign releases.json --key carla.key"); !strings.Contains(rejected.stderr, "may sign neither") {
+		l.t.Errorf("the stolen key can still sign: %s%s", rejected.stdout, rejected.stderr)
 	}
-	l.signs(r, "anna", "dora")
-	r.says(r.shell("fleetctl release publish releases.json && fleetctl release list -o json").stdout, `"items":[]`)
+	l.sign(r, "anna", "dora")
+	r.expectContains(r.shell("fleetctl release publish releases.json && fleetctl release list -o json").stdout, `"items":[]`)
 	l.patches()
 }
 
-// signs has people sign the list of releases.
-func (l *life) signs(r *reader, people ...string) {
+// sign signs the release list with each signer's key.
+func (l *runbookEnv) sign(r *chapterRunner, signers ...string) {
 	l.t.Helper()
-	for _, name := range people {
+	for _, name := range signers {
 		if res := r.shell("fleetctl release key sign releases.json --key " + name + ".key"); res.code != 0 {
 			l.t.Fatal(res.stderr)
 		}
 	}
 }
 
-// patches publish a plan. What patches a host would patch this machine: TestAPatchPlanReachesTheHostsWaveByWave follows the rest.
-func (l *life) patches() {
+// patches publishes a patch plan. Applying it would patch this machine, so TestPatchPlan_RollsOutInWaves covers the
+// rest.
+func (l *runbookEnv) patches() {
 	l.t.Helper()
-	r := l.on("Patch the edge hosts", l.m1, l.m1.env())
-	r.says(r.does("fleetctl node list --overdue"), "PATCHES")
-	r.says(r.does("fleetctl node show n1"), "kernel")
-	r.does("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot")
-	l.signs(r, "anna", "dora")
-	r.does("fleetctl release publish releases.json")
+	r := l.chapterOn("Patch the edge hosts", l.m1, l.m1.env())
+	r.expectContains(r.mustRun("fleetctl node list --overdue"), "PATCHES")
+	r.expectContains(r.mustRun("fleetctl node show n1"), "kernel")
+	r.mustRun("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot")
+	l.sign(r, "anna", "dora")
+	r.mustRun("fleetctl release publish releases.json")
 	for _, command := range []string{
 		"fleetctl rollout plan 2027-07-openssl", "fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'", "fleetctl rollout nodes",
 		"fleetctl rollout retry --reason 'the mirror is back'", "edgesupervisor patch 2027-07-openssl",
 	} {
-		r.take(r.chapter, command)
+		r.markExecuted(r.chapter, command)
 	}
 	l.skip(chapterEmergency)
 }
 
 const chapterManaged = "A managed rule set misbehaves"
 
-// managedRules makes a release that finds a word, and withdraws it.
-func (l *life) managedRules() {
-	r := l.on(chapterManaged, l.m1, l.m1.env())
+// managedRules builds and rolls out a managed rules release that matches one word, then withdraws it.
+func (l *runbookEnv) managedRules() {
+	r := l.chapterOn(chapterManaged, l.m1, l.m1.env())
 	node := []string{"/etc/edgefleet/edge.yaml", l.edge.file(), "HOST", "www.acme.example", "q=x", "q=xyzzy"}
 	explain := `edgenode explain --config /etc/edgefleet/edge.yaml --curl "curl 'https://HOST/?q=x'"`
-	r.does("edgenode ruleset unpack rules")
+	r.mustRun("edgenode ruleset unpack rules")
 	write(l.t, filepath.Join(l.dir, "rules", "REQUEST-945-OWN.conf"), `SecRule ARGS "@streq xyzzy" "id:945900,phase:2,pass,log,t:none,msg:'Magic word',tag:'attack-rce',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+5'"`+"\n")
-	r.says(r.does("edgenode ruleset build rules --version 1.4.0 --out ruleset.json"), "sha256:")
-	if refused := r.shell("edgenode check --bundle ruleset.json --config " + l.edge.file()); refused.code != fleet.ExitDenied {
-		l.t.Errorf("a release that nobody signed: exit code %d: %s", refused.code, refused.stderr)
+	r.expectContains(r.mustRun("edgenode ruleset build rules --version 1.4.0 --out ruleset.json"), "sha256:")
+	if rejected := r.shell("edgenode check --bundle ruleset.json --config " + l.edge.file()); rejected.code != fleet.ExitDenied {
+		l.t.Errorf("check of an unsigned release: exit code %d: %s", rejected.code, rejected.stderr)
 	}
-	r.does("fleetctl ruleset sign ruleset.json --key release.key")
-	r.says(r.does("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "1.4.0 load")
-	r.does("fleetctl ruleset publish ruleset.json")
-	r.says(r.does("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 has begun")
+	r.mustRun("fleetctl ruleset sign ruleset.json --key release.key")
+	r.expectContains(r.mustRun("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "1.4.0 load")
+	r.mustRun("fleetctl ruleset publish ruleset.json")
+	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 has begun")
 	await(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
-	r.says(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
-	r.says(r.does("fleetctl ruleset compare 1.4.0 ruleset.json"), "no difference")
-	r.says(r.does("fleetctl ruleset list"), "1.4.0", "default")
-	r.does("fleetctl host set --tenant TENANT HOST --threshold 10", "TENANT", "acme", "HOST", "www.acme.example")
+	r.expectContains(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
+	r.expectContains(r.mustRun("fleetctl ruleset compare 1.4.0 ruleset.json"), "no difference")
+	r.expectContains(r.mustRun("fleetctl ruleset list"), "1.4.0", "default")
+	r.mustRun("fleetctl host set --tenant TENANT HOST --threshold 10", "TENANT", "acme", "HOST", "www.acme.example")
 	await(l.t, "the node runs the release, and has the host's threshold", func() bool {
 		out := r.shell(strings.NewReplacer(node...).Replace(explain)).stdout
 		return strings.Contains(out, "1.4.0, paranoia level 1") && strings.Contains(out, "5, malicious from 10")
 	})
-	r.says(r.does(explain, node...), "rule 945900", "Magic word", "passed")
-	r.does("fleetctl ruleset withdraw VERSION --reason 'blocks uploads' --yes", "VERSION", "1.4.0")
-	await(l.t, "the node went back", func() bool {
+	r.expectContains(r.mustRun(explain, node...), "rule 945900", "Magic word", "passed")
+	r.mustRun("fleetctl ruleset withdraw VERSION --reason 'blocks uploads' --yes", "VERSION", "1.4.0")
+	await(l.t, "the node has rolled back", func() bool {
 		return strings.Contains(r.shell(strings.NewReplacer(node...).Replace(explain)).stdout, "built-in, paranoia level 1")
 	})
-	r.says(r.does("fleetctl group show GROUP", "GROUP", "default"), "built-in")
+	r.expectContains(r.mustRun("fleetctl group show GROUP", "GROUP", "default"), "built-in")
 }

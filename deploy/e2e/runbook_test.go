@@ -17,30 +17,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// runbook is RUNBOOK.md as its reader has it: commands, by chapter. Every one must be executed.
+// runbook holds the commands of RUNBOOK.md by chapter. Every command must be executed by a test.
 type runbook struct {
 	t *testing.T
-	// dir is where the reader works: files that a command writes for the next one are there.
+	// dir is the working directory in which commands exchange files.
 	dir string
-	// left are the commands that were not executed yet.
-	left map[string][]string
+	// pending holds the commands that have not been executed yet.
+	pending map[string][]string
 }
 
 var (
-	// inline is a command of ours within a sentence.
-	inline = regexp.MustCompile("`((?:fleetctl|controlplane|edgesupervisor|edgenode) [a-z][^`]*)`")
-	// others are commands that would set the clock of this machine.
-	others = regexp.MustCompile(`^(timedatectl|chronyc) `)
-	// remark is what follows a command.
-	remark = regexp.MustCompile(`\s+#.*$`)
+	// inlineCommand matches an Edgefleet command within a sentence.
+	inlineCommand = regexp.MustCompile("`((?:fleetctl|controlplane|edgesupervisor|edgenode) [a-z][^`]*)`")
+	// clockCommand matches commands that would change this machine's clock.
+	clockCommand = regexp.MustCompile(`^(timedatectl|chronyc) `)
+	// shellComment matches a trailing comment.
+	shellComment = regexp.MustCompile(`\s+#.*$`)
 )
 
 func openRunbook(t *testing.T) *runbook {
 	t.Helper()
-	b := &runbook{t: t, dir: t.TempDir(), left: map[string][]string{}}
+	b := &runbook{t: t, dir: t.TempDir(), pending: map[string][]string{}}
 	chapter, sentences, block := "", "", ""
-	end := func() {
-		for _, m := range inline.FindAllStringSubmatch(strings.ReplaceAll(sentences, "\n", " "), -1) {
+	flush := func() {
+		for _, m := range inlineCommand.FindAllStringSubmatch(strings.ReplaceAll(sentences, "\n", " "), -1) {
 			b.add(chapter, m[1])
 		}
 		sentences = ""
@@ -49,101 +49,101 @@ func openRunbook(t *testing.T) *runbook {
 		switch {
 		case strings.HasPrefix(line, "```"):
 			if block = line[3:]; block != "" && block != "sh" && block != "text" {
-				t.Errorf("a block of %q", block)
+				t.Errorf("unexpected code block type %q", block)
 			}
 		case block == "sh":
-			command := remark.ReplaceAllString(line, "")
-			if command != "" && !strings.HasPrefix(command, "#") && !others.MatchString(command) {
+			command := shellComment.ReplaceAllString(line, "")
+			if command != "" && !strings.HasPrefix(command, "#") && !clockCommand.MatchString(command) {
 				b.add(chapter, command)
 			}
 		case block == "" && strings.HasPrefix(line, "## "):
-			end()
+			flush()
 			chapter = line[3:]
 		case block == "":
 			sentences += line + "\n"
 		}
 	}
-	end()
+	flush()
 	return b
 }
 
 func (b *runbook) add(chapter, command string) {
-	if !slices.Contains(b.left[chapter], command) {
-		b.left[chapter] = append(b.left[chapter], command)
+	if !slices.Contains(b.pending[chapter], command) {
+		b.pending[chapter] = append(b.pending[chapter], command)
 	}
 }
 
-// take finds a command in a chapter, and marks it as executed.
-func (b *runbook) take(chapter, command string) {
+// markExecuted marks a command as executed. It fails the test if the chapter has no such pending command.
+func (b *runbook) markExecuted(chapter, command string) {
 	b.t.Helper()
-	i := slices.Index(b.left[chapter], command)
+	i := slices.Index(b.pending[chapter], command)
 	if i < 0 {
-		b.t.Fatalf("the chapter %q has no command %q; not executed yet: %q", chapter, command, b.left[chapter])
+		b.t.Fatalf("chapter %q has no command %q; pending: %q", chapter, command, b.pending[chapter])
 	}
-	b.left[chapter] = slices.Delete(b.left[chapter], i, i+1)
+	b.pending[chapter] = slices.Delete(b.pending[chapter], i, i+1)
 }
 
-// skip leaves a chapter out.
-func (b *runbook) skip(chapter string) { delete(b.left, chapter) }
+// skip removes a chapter's pending commands.
+func (b *runbook) skip(chapter string) { delete(b.pending, chapter) }
 
-// finished fails the test if a command was not executed.
-func (b *runbook) finished() {
+// checkAllExecuted fails the test for each pending command.
+func (b *runbook) checkAllExecuted() {
 	b.t.Helper()
-	for chapter, commands := range b.left {
+	for chapter, commands := range b.pending {
 		for _, c := range commands {
-			b.t.Errorf("chapter %q: nothing executes %q", chapter, c)
+			b.t.Errorf("chapter %q: command not executed: %q", chapter, c)
 		}
 	}
 }
 
-// reader is somebody who follows a chapter at one host.
-type reader struct {
+// chapterRunner executes a chapter's commands on one member's machine.
+type chapterRunner struct {
 	*runbook
 	chapter string
-	at      *member
-	// as are the variables of fleetctl.
-	as []string
-	// edge and token, where the chapter has one, are the edge host and its join token.
+	member  *member
+	// env holds the environment variables for fleetctl.
+	env []string
+	// edge and token are the node and its join token, for chapters that need them.
 	edge  *runningEdge
 	token string
 }
 
-// on goes to a member's host with the variables of another one, or its own.
-func (b *runbook) on(chapter string, at *member, as []string) *reader {
-	return &reader{runbook: b, chapter: chapter, at: at, as: as}
+// chapterOn returns a runner for a chapter on the given member's machine.
+func (b *runbook) chapterOn(chapter string, member *member, env []string) *chapterRunner {
+	return &chapterRunner{runbook: b, chapter: chapter, member: member, env: env}
 }
 
-// does executes a command of the chapter, with pairs of a placeholder and what stands there, and returns its output.
-func (r *reader) does(command string, pairs ...string) string {
+// mustRun executes a command of the chapter and returns its output. pairs lists placeholders and their replacements.
+func (r *chapterRunner) mustRun(command string, pairs ...string) string {
 	r.t.Helper()
-	res := r.tries(command, pairs...)
+	res := r.tryRun(command, pairs...)
 	if res.code != fleet.ExitOK {
 		r.t.Fatalf("%s: %s: exit code %d\n%s%s", r.chapter, command, res.code, res.stdout, res.stderr)
 	}
 	return strings.TrimSpace(res.stdout)
 }
 
-// tries is does for a command that may fail.
-func (r *reader) tries(command string, pairs ...string) result {
+// tryRun is like mustRun for a command that may fail.
+func (r *chapterRunner) tryRun(command string, pairs ...string) result {
 	r.t.Helper()
-	r.take(r.chapter, command)
+	r.markExecuted(r.chapter, command)
 	text := strings.NewReplacer(pairs...).Replace(command)
-	text = strings.NewReplacer("/etc/edgefleet/controlplane.yaml", r.at.file(), "/etc/edgefleet/kek", r.at.kek, "/var/lib/edgefleet/kek", r.at.dir+"/new.kek",
-		"/var/lib/edgefleet/controlplane", r.at.data(), "/var/lib/edgefleet", r.at.dir,
-		// The users of deploy/systemd are not on this machine.
+	text = strings.NewReplacer("/etc/edgefleet/controlplane.yaml", r.member.file(), "/etc/edgefleet/kek", r.member.kek, "/var/lib/edgefleet/kek", r.member.dir+"/new.kek",
+		"/var/lib/edgefleet/controlplane", r.member.data(), "/var/lib/edgefleet", r.member.dir,
+		// The users from deploy/systemd do not exist on this machine.
 		"sudo -u edgefleet ", "", " -o edgefleet -g edgefleet", "", " -o root -g root", "").Replace(text)
 	var all result
 	for part := range strings.SplitSeq(text, " && ") {
 		switch {
 		case strings.HasPrefix(part, "controlplane run "), part == "systemctl enable --now edgefleet-controlplane", part == "systemctl start edgefleet-controlplane":
-			r.at.launch()
+			r.member.launch()
 			continue
 		case part == "systemctl restart edgefleet-controlplane":
-			r.at.stop()
-			r.at.launch()
+			r.member.stop()
+			r.member.launch()
 			continue
 		case part == "systemctl stop edgefleet-controlplane":
-			r.at.stop()
+			r.member.stop()
 			continue
 		case strings.HasPrefix(part, "edgesupervisor run "):
 			r.edge.start(r.token)
@@ -164,8 +164,8 @@ func (r *reader) tries(command string, pairs ...string) result {
 	return all
 }
 
-// curl does as the program, which is not on every machine either.
-func (r *reader) curl(url string) string {
+// curl emulates curl, which may not be installed.
+func (r *chapterRunner) curl(url string) string {
 	r.t.Helper()
 	res, err := http.Get(url)
 	if err != nil {
@@ -179,8 +179,8 @@ func (r *reader) curl(url string) string {
 	return string(b)
 }
 
-// dig does as the program, which is not on every machine.
-func (r *reader) dig(args ...string) string {
+// dig emulates dig, which may not be installed.
+func (r *chapterRunner) dig(args ...string) string {
 	r.t.Helper()
 	if len(args) != 4 || args[1] != "-p" {
 		r.t.Fatalf("dig %q", args)
@@ -193,12 +193,12 @@ func (r *reader) dig(args ...string) string {
 	return res.String()
 }
 
-// shell runs a line by the shell, with the programs under test.
-func (r *reader) shell(line string) result {
+// shell runs a line with sh, with the binaries under test on PATH.
+func (r *chapterRunner) shell(line string) result {
 	r.t.Helper()
 	cmd := exec.Command("sh", "-c", line)
 	cmd.Dir = r.dir
-	cmd.Env = append([]string{"PATH=" + binaries + ":" + os.Getenv("PATH"), "HOME=" + r.dir}, r.as...)
+	cmd.Env = append([]string{"PATH=" + binaries + ":" + os.Getenv("PATH"), "HOME=" + r.dir}, r.env...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
@@ -208,12 +208,12 @@ func (r *reader) shell(line string) result {
 	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
-// says holds an output against words.
-func (r *reader) says(out string, words ...string) {
+// expectContains checks that out contains all of the words.
+func (r *chapterRunner) expectContains(out string, words ...string) {
 	r.t.Helper()
 	for _, w := range words {
 		if !strings.Contains(out, w) {
-			r.t.Errorf("%s: the answer lacks %q:\n%s", r.chapter, w, out)
+			r.t.Errorf("%s: missing %q in output:\n%s", r.chapter, w, out)
 		}
 	}
 }

@@ -33,55 +33,55 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// The classes of secrets that a fleet has.
+// Classes of secrets in a fleet.
 const (
-	classCertKey   = "certificate key"
-	classOriginKey = "origin client-certificate key"
-	classAccount   = "ACME account key"
-	classCA        = "CA key"
-	classHead      = "head key"
-	classAudit     = "audit key"
-	classMaster    = "group master"
-	classGroup     = "group key"
-	classTicket    = "session-ticket key"
-	classKEK       = "key-encryption key"
-	classRecovery  = "recovery key"
-	classMember    = "member's own key"
-	classNode      = "node's own key"
-	classTSIG      = "TSIG key"
-	classAPIToken  = "API token"
-	classJoinToken = "join token"
-	classCustomer  = "secret in a request"
-	classReceiver  = "integration's address, headers and keys"
-	classRelease   = "online release key"
-	classSigner    = "key of a person who releases"
+	classCertKey     = "certificate key"
+	classOriginKey   = "origin client-certificate key"
+	classAccount     = "ACME account key"
+	classCA          = "CA key"
+	classManifestKey = "manifest key"
+	classAudit       = "audit key"
+	classMaster      = "group master"
+	classGroup       = "group key"
+	classTicket      = "session-ticket key"
+	classKEK         = "key-encryption key"
+	classRecovery    = "recovery key"
+	classMember      = "member identity key"
+	classNode        = "node identity key"
+	classTSIG        = "TSIG key"
+	classAPIToken    = "API token"
+	classJoinToken   = "join token"
+	classCustomer    = "secret in a request"
+	classReceiver    = "integration's address, headers and keys"
+	classRelease     = "online release key"
+	classSigner      = "release signing key"
 )
 
-// secretClasses are all of them: a run in which one of them did not occur proves nothing about it.
+// secretClasses lists all classes. Each must occur in a run, or the scan would prove nothing about it.
 var secretClasses = []string{
-	classCertKey, classOriginKey, classAccount, classCA, classHead, classAudit, classMaster, classGroup, classTicket, classKEK, classRecovery,
+	classCertKey, classOriginKey, classAccount, classCA, classManifestKey, classAudit, classMaster, classGroup, classTicket, classKEK, classRecovery,
 	classMember, classNode, classTSIG, classAPIToken, classJoinToken, classCustomer, classReceiver, classRelease, classSigner,
 }
 
-// secrets are those of a running fleet, as an operator with its key-encryption key could learn them, and what was captured of
-// what leaves its processes.
+// secrets holds the secrets of a running fleet, as an operator with the KEK could obtain them, and the output captured
+// from its processes.
 type secrets struct {
-	*disaster
-	collector *collector
-	tap       *tap
-	known     []keyscan.Secret
-	seen      map[string]bool
-	counts    map[string]int
-	own       fleet.HostName
-	receiver  *receiver
-	// tsig is the key of a secondary at the address beside it.
+	*loadedFleet
+	collector    *collector
+	tap          *tap
+	known        []keyscan.Secret
+	seen         map[string]bool
+	counts       map[string]int
+	uploadedHost fleet.HostName
+	receiver     *receiver
+	// tsig is the TSIG key of the secondary DNS server at address secondary.
 	tsig, secondary string
-	// captured is what else was seen: answers, snapshots, output of programs.
+	// captured holds other output to scan: API responses, snapshots and program output.
 	captured map[string][]byte
 }
 
-// keep notes secrets of one name; the same ones are counted once.
-func (s *secrets) keep(found []keyscan.Secret, err error) {
+// add records the forms of one secret. Duplicates are counted once.
+func (s *secrets) add(found []keyscan.Secret, err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
@@ -98,28 +98,28 @@ func (s *secrets) keep(found []keyscan.Secret, err error) {
 	}
 }
 
-func (s *secrets) value(class, name string, v []byte) {
+func (s *secrets) addValue(class, name string, v []byte) {
 	s.t.Helper()
-	s.keep([]keyscan.Secret{{Class: class, Name: name, Value: v}}, nil)
+	s.add([]keyscan.Secret{{Class: class, Name: name, Value: v}}, nil)
 }
 
-// token keeps the secret part of a token: what stands before it is its public name, and behind it a fingerprint.
-func (s *secrets) token(class, name, text string) {
+// addToken records the secret part of a token, between its public ID and the CA fingerprint.
+func (s *secrets) addToken(class, name, text string) {
 	s.t.Helper()
 	parts := strings.Split(strings.TrimSpace(text), ".")
 	if len(parts) < 3 {
 		s.t.Fatalf("%s %s has %d parts", class, name, len(parts))
 	}
-	s.value(class, name, []byte(parts[2]))
+	s.addValue(class, name, []byte(parts[2]))
 }
 
-// learnAll learns what can be read on the fleet's machine.
-func (s *secrets) learnAll() {
+// collectFiles records the secrets that are stored in files.
+func (s *secrets) collectFiles() {
 	s.t.Helper()
-	s.token(classAPIToken, "the operator's", s.Token)
-	s.token(classAPIToken, "the tenant's", s.TenantToken)
-	s.keep(keyscan.PEM(classRecovery, "recovery.key", read(s.t, s.recovery)))
-	s.keep(keyscan.PEM(classSigner, "signer.key", read(s.t, filepath.Join(s.dir, "releases", "signer.key"))))
+	s.addToken(classAPIToken, "operator", s.Token)
+	s.addToken(classAPIToken, "tenant", s.TenantToken)
+	s.add(keyscan.PEM(classRecovery, "recovery.key", read(s.t, s.recovery)))
+	s.add(keyscan.PEM(classSigner, "signer.key", read(s.t, filepath.Join(s.dir, "releases", "signer.key"))))
 	for pattern, class := range map[string]string{"data/m*/identity/*.key": classMember, "data/n*/identity/*.key": classNode} {
 		files, err := filepath.Glob(filepath.Join(s.dir, pattern))
 		if err != nil {
@@ -129,9 +129,9 @@ func (s *secrets) learnAll() {
 			name, _ := filepath.Rel(s.dir, file)
 			switch b := read(s.t, file); {
 			case bytes.Contains(b, []byte("PRIVATE KEY")):
-				s.keep(keyscan.PEM(class, name, b))
+				s.add(keyscan.PEM(class, name, b))
 			default:
-				s.value(class, name, b)
+				s.addValue(class, name, b)
 			}
 		}
 	}
@@ -140,33 +140,33 @@ func (s *secrets) learnAll() {
 		s.t.Fatal(err)
 	}
 	for _, file := range tokens {
-		s.token(classJoinToken, filepath.Base(file), string(read(s.t, file)))
+		s.addToken(classJoinToken, filepath.Base(file), string(read(s.t, file)))
 	}
 }
 
-// keks learns the key-encryption keys of a member's file.
-func (s *secrets) keks(member string) *keyring.KEK {
+// collectKEKs records the key-encryption keys in a member's KEK file.
+func (s *secrets) collectKEKs(member string) *keyring.KEK {
 	s.t.Helper()
-	kek, err := keyring.LoadKEK(s.kek(member))
+	kek, err := keyring.LoadKEK(s.kekFile(member))
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	for line := range strings.Lines(string(read(s.t, s.kek(member)))) {
+	for line := range strings.Lines(string(read(s.t, s.kekFile(member)))) {
 		_, text, _ := strings.Cut(strings.TrimSpace(line), ":")
 		key, err := base64.StdEncoding.DecodeString(text)
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		s.value(classKEK, "in "+member+".kek", key)
+		s.addValue(classKEK, "in "+member+".kek", key)
 	}
 	return kek
 }
 
-// learn opens a snapshot, and learns every secret in it and every key that is derived from one.
-func (s *secrets) learn(snapshot string) {
+// collect decrypts a snapshot and records every secret in it and every key derived from those.
+func (s *secrets) collect(snapshot string) {
 	s.t.Helper()
-	s.learnAll()
-	kek := s.keks("m1")
+	s.collectFiles()
+	kek := s.collectKEKs("m1")
 	raw := read(s.t, snapshot)
 	s.captured["snapshot "+filepath.Base(snapshot)] = raw
 	loaded, err := backup.Load(bytes.NewReader(raw), kek)
@@ -183,14 +183,14 @@ func (s *secrets) learn(snapshot string) {
 		return plain
 	}
 	for c := range v.Certificates() {
-		s.keep(keyscan.DER(classCertKey, fmt.Sprintf("%s %d", c.Host, c.Generation), open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))))
+		s.add(keyscan.DER(classCertKey, fmt.Sprintf("%s %d", c.Host, c.Generation), open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))))
 	}
 	for _, o := range v.Orders() {
-		s.keep(keyscan.DER(classCertKey, fmt.Sprintf("order of %s %d", o.Host, o.Generation), open(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation))))
+		s.add(keyscan.DER(classCertKey, fmt.Sprintf("order of %s %d", o.Host, o.Generation), open(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation))))
 	}
 	for _, t := range v.Tenants() {
 		for _, c := range v.OriginCertsOfTenant(t.ID) {
-			s.keep(keyscan.DER(classOriginKey, string(c.Host), open(c.Key, keyring.OriginKeyAAD(c.OriginCert))))
+			s.add(keyscan.DER(classOriginKey, string(c.Host), open(c.Key, keyring.OriginKeyAAD(c.OriginCert))))
 		}
 	}
 	for _, e := range v.EntriesBelow("") {
@@ -199,7 +199,7 @@ func (s *secrets) learn(snapshot string) {
 			s.t.Fatal(err)
 		}
 		if strings.HasPrefix(e.Key, keys.ReleaseKeyPrefix) {
-			s.keep(keyscan.Key(classRelease, e.Key, ed25519.NewKeyFromSeed(open(sealed, keyring.StorageAAD(e.Key)))))
+			s.add(keyscan.Key(classRelease, e.Key, ed25519.NewKeyFromSeed(open(sealed, keyring.StorageAAD(e.Key)))))
 			continue
 		}
 		var account struct {
@@ -208,41 +208,41 @@ func (s *secrets) learn(snapshot string) {
 		if err := json.Unmarshal(open(sealed, keyring.StorageAAD(e.Key)), &account); err != nil {
 			s.t.Fatalf("%s: %v", e.Key, err)
 		}
-		s.keep(keyscan.DER(classAccount, e.Key, account.Key))
+		s.add(keyscan.DER(classAccount, e.Key, account.Key))
 	}
-	s.learnCluster(v, open)
+	s.collectCluster(v, open)
 }
 
-// learnCluster learns the cluster's own secrets, and what is derived from the group master.
-func (s *secrets) learnCluster(v *state.View, open func(fleet.Sealed, []byte) []byte) {
+// collectCluster records the cluster's secrets and the keys derived from the group master.
+func (s *secrets) collectCluster(v *state.View, open func(fleet.Sealed, []byte) []byte) {
 	s.t.Helper()
 	c, ok := v.Cluster()
 	if !ok || len(c.Secrets) == 0 {
 		s.t.Fatal("the snapshot has no cluster")
 	}
 	classes := map[fleet.SecretName]string{
-		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA, fleet.SecretManifestKey: classHead, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
+		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA, fleet.SecretManifestKey: classManifestKey, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
 	}
 	for name, sealed := range c.Secrets {
 		plain := open(sealed, keyring.SecretAAD(c.ID, name))
 		switch class := classes[name]; class {
 		case "":
-			s.t.Errorf("the secret %s has no class here", name)
+			s.t.Errorf("secret %s has no class in this test", name)
 		case classCA:
-			s.keep(keyscan.DER(class, string(name), plain))
-		case classHead, classAudit:
-			s.keep(keyscan.Key(class, string(name), ed25519.NewKeyFromSeed(plain)))
+			s.add(keyscan.DER(class, string(name), plain))
+		case classManifestKey, classAudit:
+			s.add(keyscan.Key(class, string(name), ed25519.NewKeyFromSeed(plain)))
 		case classMaster:
-			s.value(class, string(name), plain)
+			s.addValue(class, string(name), plain)
 			for _, g := range v.Groups() {
-				s.derived(v, g.Name, plain)
+				s.collectDerived(v, g.Name, plain)
 			}
 		}
 	}
 }
 
-// derived learns the keys that a group has now, and had in the epochs of this incarnation.
-func (s *secrets) derived(v *state.View, g fleet.GroupName, master []byte) {
+// collectDerived records a group's keys for all epochs of this incarnation.
+func (s *secrets) collectDerived(v *state.View, g fleet.GroupName, master []byte) {
 	s.t.Helper()
 	last := v.EpochKey(g)
 	for epoch := last; epoch > 0 && epoch > last-v.Epoch(g).Number; epoch-- {
@@ -250,7 +250,7 @@ func (s *secrets) derived(v *state.View, g fleet.GroupName, master []byte) {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		s.value(classGroup, key.String(), groupKey(s.t, key))
+		s.addValue(classGroup, key.String(), groupKey(s.t, key))
 		for _, tenant := range v.Tenants() {
 			now := keyring.TicketPeriodOf(time.Now())
 			for _, period := range []int64{now - 1, now, now + 1} {
@@ -258,13 +258,13 @@ func (s *secrets) derived(v *state.View, g fleet.GroupName, master []byte) {
 				if err != nil {
 					s.t.Fatal(err)
 				}
-				s.value(classTicket, fmt.Sprintf("of %s in epoch %d", tenant.ID, epoch), ticket[:])
+				s.addValue(classTicket, fmt.Sprintf("of %s in epoch %d", tenant.ID, epoch), ticket[:])
 			}
 		}
 	}
 }
 
-// groupKey is the key within k, which has no way to give it away.
+// groupKey extracts the raw key by reflection, because GroupKey does not expose it.
 func groupKey(t *testing.T, k keyring.GroupKey) []byte {
 	t.Helper()
 	field := reflect.ValueOf(k).FieldByName("key")
@@ -275,8 +275,8 @@ func groupKey(t *testing.T, k keyring.GroupKey) []byte {
 	return out
 }
 
-// pair is a certificate for a name, by an authority of its own, with its key, PEM.
-func pair(t *testing.T, name string) (chain, private string) {
+// newCertPair returns a PEM certificate chain and key for name, issued by a throwaway CA.
+func newCertPair(t *testing.T, name string) (chain, private string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -286,16 +286,16 @@ func pair(t *testing.T, name string) (chain, private string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	authority := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "an authority"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
+	ca := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(60 * 24 * time.Hour),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, KeyUsage: x509.KeyUsageDigitalSignature,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, authority, key.Public(), signer)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), signer)
 	if err != nil {
 		t.Fatal(err)
 	}
-	root, err := x509.CreateCertificate(rand.Reader, authority, authority, signer.Public(), signer)
+	root, err := x509.CreateCertificate(rand.Reader, ca, ca, signer.Public(), signer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,43 +306,43 @@ func pair(t *testing.T, name string) (chain, private string) {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) + string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8}))
 }
 
-// provision gives the fleet secrets of every kind: an uploaded certificate, a certificate for an origin, a join token, a
-// TSIG key; then new private keys for every certificate. Members log everything from their next start on.
+// provision adds secrets of every kind to the fleet: an uploaded certificate, an origin client certificate, a webhook,
+// join tokens and a TSIG key. It also enables debug logging from the next restart on.
 func (s *secrets) provision() {
 	s.t.Helper()
 	ctx, tenant := s.t.Context(), s.tenant(s.t)
-	s.own = "own.shop.example"
+	s.uploadedHost = "own.shop.example"
 	const origin = "https://127.0.0.9:9443"
-	h, err := client.Post[client.HostView](ctx, tenant, tenantPath(s.Tenant, "hosts"), client.HostCreate{Name: string(s.own), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
+	h, err := client.Post[client.HostView](ctx, tenant, tenantPath(s.Tenant, "hosts"), client.HostCreate{Name: string(s.uploadedHost), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	traffic := record(s.t, h, "traffic")
 	s.setDNS(s.t, traffic.Name, traffic.Type, traffic.Value)
-	chain, key := pair(s.t, string(s.own))
-	s.keep(keyscan.PEM(classCertKey, "uploaded", []byte(key)))
-	path := tenantPath(s.Tenant, "hosts/"+string(s.own))
+	chain, key := newCertPair(s.t, string(s.uploadedHost))
+	s.add(keyscan.PEM(classCertKey, "uploaded", []byte(key)))
+	path := tenantPath(s.Tenant, "hosts/"+string(s.uploadedHost))
 	if err := tenant.Do(ctx, http.MethodPost, path+"/certificate", nil, client.CertificateUpload{Certificate: chain, Key: key}, nil); err != nil {
 		s.t.Fatal(err)
 	}
-	chain, key = pair(s.t, "edge.shop.example")
-	s.keep(keyscan.PEM(classOriginKey, "given", []byte(key)))
+	chain, key = newCertPair(s.t, "edge.shop.example")
+	s.add(keyscan.PEM(classOriginKey, "given", []byte(key)))
 	if err := tenant.Do(ctx, http.MethodPost, path+"/origins/certificate", nil, client.OriginCertSet{Origin: origin, Certificate: chain, Key: key}, nil); err != nil {
 		s.t.Fatal(err)
 	}
-	s.integrate()
+	s.addWebhook()
 	for _, kind := range []fleet.JoinKind{fleet.JoinMember, fleet.JoinNode} {
 		token, err := client.Post[client.JoinTokenCreated](ctx, s.operator(s.t), "/v1/join-tokens", client.JoinTokenCreate{Kind: kind})
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		s.token(classJoinToken, "for a "+string(kind), token.Secret)
+		s.addToken(classJoinToken, "for a "+string(kind), token.Secret)
 	}
 	secret := make([]byte, 32)
 	if _, err := rand.Read(secret); err != nil {
 		s.t.Fatal(err)
 	}
-	s.value(classTSIG, "of the secondary", secret)
+	s.addValue(classTSIG, "of the secondary", secret)
 	s.tsig, s.secondary = base64.StdEncoding.EncodeToString(secret), testenv.LoopbackIP()
 	file := filepath.Join(s.dir, "config", "secondary.key")
 	write(s.t, file, fmt.Sprintf("key \"secondary.\" {\n\talgorithm hmac-sha256;\n\tsecret %q;\n};\n", s.tsig))
@@ -354,20 +354,20 @@ func (s *secrets) provision() {
 	}
 }
 
-// customers have secrets as well: they come in attacks, whose events go everywhere that events go.
-func (s *secrets) customers() {
+// sendCustomerSecrets sends attacks that contain passwords and tokens, so that their events take every path.
+func (s *secrets) sendCustomerSecrets() {
 	s.t.Helper()
 	page := marker("secrets")
-	for i, v := range s.visitors {
+	for i, v := range s.clients {
 		password, token := rand.Text(), rand.Text()
-		s.value(classCustomer, fmt.Sprintf("password %d", i), []byte(password))
-		s.value(classCustomer, fmt.Sprintf("token %d", i), []byte(token))
-		v.wants(s.t, http.StatusForbidden, attack(page)+"&password="+password+"&next="+url.QueryEscape("/?token="+token))
+		s.addValue(classCustomer, fmt.Sprintf("password %d", i), []byte(password))
+		s.addValue(classCustomer, fmt.Sprintf("token %d", i), []byte(token))
+		v.expect(s.t, http.StatusForbidden, attack(page)+"&password="+password+"&next="+url.QueryEscape("/?token="+token))
 	}
 	await(s.t, "their events are stored", func() bool { _, ok := eventOf(s.t, s.tenant(s.t), s.Tenant, page); return ok })
 }
 
-// rekey has every certificate renewed with a new key, in a new epoch, and waits until that is done.
+// rekey starts a new epoch and waits until the certificates have been renewed with new keys.
 func (s *secrets) rekey() {
 	s.t.Helper()
 	s.ctl("group", "rekey", string(fleet.DefaultGroup), "--yes", "--reason", "a node may have been copied")
@@ -377,10 +377,10 @@ func (s *secrets) rekey() {
 	})
 }
 
-// transfer fetches the zone as a secondary does.
-func (s *secrets) transfer() {
+// transferZone fetches the zone as the secondary.
+func (s *secrets) transferZone() {
 	s.t.Helper()
-	dialer := dns.Client{Net: "tcp", TsigSecret: map[string]string{"secondary.": s.tsig}, Dialer: from(s.secondary)}
+	dialer := dns.Client{Net: "tcp", TsigSecret: map[string]string{"secondary.": s.tsig}, Dialer: dialerFrom(s.secondary)}
 	await(s.t, "the zone is transferred to the secondary", func() bool {
 		conn, err := dialer.Dial(s.DNS)
 		if err != nil {
@@ -405,5 +405,5 @@ func (s *secrets) transfer() {
 	})
 }
 
-// remember keeps what a program or the API said.
-func (s *secrets) remember(name string, b []byte) { s.captured[name] = append(s.captured[name], b...) }
+// capture appends output of a program or the API to the data to scan.
+func (s *secrets) capture(name string, b []byte) { s.captured[name] = append(s.captured[name], b...) }

@@ -23,15 +23,15 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// keyCompromise is what a certificate authority publishes of a key that somebody else has (RFC 5280 section 5.3.1).
+// keyCompromise is the revocation reason for a compromised key (RFC 5280 section 5.3.1).
 const keyCompromise = 1
 
-func (a *apart) stolenNode(t *testing.T) {
-	a.enrol(t, a.prepare(t, "n3"))
-	a.up(t)
+func (a *hostScenario) testStolenNode(t *testing.T) {
+	a.enroll(t, a.prepareNode(t, "n3"))
+	a.awaitNodes(t)
 	stolen, others := a.edges[2], a.edges[:2]
 	hosts := []fleet.HostName{a.host, a.late}
-	defer a.explain(t, hosts)
+	defer a.logHostsOnFailure(t, hosts)
 	old := map[fleet.HostName]*x509.Certificate{}
 	for _, h := range hosts {
 		old[h] = a.leaf(t, others[0], h)
@@ -42,18 +42,18 @@ func (a *apart) stolenNode(t *testing.T) {
 			}
 			return err == nil
 		})
-		if status, _ := a.pebbleSays(t, old[h]); status != "Valid" {
+		if status, _ := a.pebbleStatus(t, old[h]); status != "Valid" {
 			t.Errorf("the certificate of %s is %s", h, status)
 		}
 	}
-	// The machine is carried away; the thief copies its disk and starts it elsewhere.
+	// The thief copies the machine's disk and later starts it elsewhere.
 	stolen.stop()
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := os.CopyFS(disk, os.DirFS(filepath.Join(stolen.dir, "data"))); err != nil {
 		t.Fatal(err)
 	}
 	a.must("node", "revoke", "n3", "--yes", "--reason", "stolen from rack 3")
-	await(t, "an epoch that the stolen node does not know", func() bool {
+	await(t, "the group has a new key epoch", func() bool {
 		return strings.Contains(a.fleetctl("group", "keys", "default").stdout, "evicted (node n3)")
 	})
 	a.must("group", "rekey", "default", "--yes", "--reason", "node n3 was stolen")
@@ -64,42 +64,42 @@ func (a *apart) stolenNode(t *testing.T) {
 		for _, e := range others {
 			await(t, e.id+" serves a new certificate of "+string(h), func() bool {
 				fresh[h] = a.leaf(t, e, h)
-				return !same(fresh[h], old[h])
+				return !sameSerialOrKey(fresh[h], old[h])
 			})
 		}
-		if status, _ := a.pebbleSays(t, fresh[h]); status != "Valid" {
+		if status, _ := a.pebbleStatus(t, fresh[h]); status != "Valid" {
 			t.Errorf("the new certificate of %s is %s", h, status)
 		}
 		await(t, "the old certificate of "+string(h)+" is revoked", func() bool {
-			status, reason := a.pebbleSays(t, old[h])
+			status, reason := a.pebbleStatus(t, old[h])
 			return status == "Revoked" && reason == keyCompromise
 		})
 	}
-	await(t, "nothing waits for a new key", func() bool {
+	await(t, "no certificate has an old key", func() bool {
 		return slices.Equal(strings.Fields(lineWith(a.fleetctl("group", "keys", "default").stdout, "old key")), []string{"certificates", "with", "an", "old", "key", "0"})
 	})
-	a.nothingNew(t, stolen, old)
-	a.opensNothing(t, disk, old, fresh)
+	a.checkCutOff(t, stolen, old)
+	a.checkCannotDecrypt(t, disk, old, fresh)
 }
 
-// explain says how the hosts are, if the test failed.
-func (a *apart) explain(t *testing.T, hosts []fleet.HostName) {
+// logHostsOnFailure logs the state of the hosts if the test failed.
+func (a *hostScenario) logHostsOnFailure(t *testing.T, hosts []fleet.HostName) {
 	t.Helper()
 	if !t.Failed() {
 		return
 	}
 	for _, h := range hosts {
 		for _, object := range []string{"host", "cert"} {
-			t.Log(a.fleetctl(object, "show", "--tenant", string(dividedTenant), string(h)).stdout)
+			t.Log(a.fleetctl(object, "show", "--tenant", string(proxiedTenant), string(h)).stdout)
 		}
 	}
 	t.Log(a.log)
 }
 
-// nothingNew holds that the stolen machine, which runs, has what it had and is told nothing.
-func (a *apart) nothingNew(t *testing.T, stolen *runningEdge, old map[fleet.HostName]*x509.Certificate) {
+// checkCutOff verifies that the running stolen node keeps its old certificates and is rejected by the control plane.
+func (a *hostScenario) checkCutOff(t *testing.T, stolen *runningEdge, old map[fleet.HostName]*x509.Certificate) {
 	t.Helper()
-	for h, was := range old {
+	for h, previous := range old {
 		await(t, "the stolen machine runs", func() bool {
 			conn, err := a.dial(t, stolen, h, nil)
 			if err == nil {
@@ -107,7 +107,7 @@ func (a *apart) nothingNew(t *testing.T, stolen *runningEdge, old map[fleet.Host
 			}
 			return err == nil
 		})
-		if got := a.leaf(t, stolen, h); !got.Equal(was) {
+		if got := a.leaf(t, stolen, h); !got.Equal(previous) {
 			t.Errorf("the stolen machine got a new certificate of %s", h)
 		}
 	}
@@ -116,18 +116,19 @@ func (a *apart) nothingNew(t *testing.T, stolen *runningEdge, old map[fleet.Host
 		t.Fatal(err)
 	}
 	if err := poll(t, id, a.at(8440)); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "was revoked") {
-		t.Errorf("a poll of the stolen node: %v", err)
+		t.Errorf("poll by the stolen node: got %v, want ErrDenied", err)
 	}
 	if err := connect(t, id, a.at(8442)); !errors.Is(err, nats.ErrAuthorization) {
-		t.Errorf("a connection of the stolen node: %v", err)
+		t.Errorf("NATS connection by the stolen node: got %v, want an authorization error", err)
 	}
 	if !connected(t, stolen.at(9180))(0) {
-		t.Error("the stolen machine is connected, or does not run")
+		t.Error("the stolen node is connected or not running")
 	}
 }
 
-// opensNothing has the thief get all that another node is sent, and open what the stolen disk's keys open of it.
-func (a *apart) opensNothing(t *testing.T, disk string, old, fresh map[fleet.HostName]*x509.Certificate) {
+// checkCannotDecrypt gives the thief everything that another node receives, and verifies that the stolen keys decrypt
+// none of the new certificate keys.
+func (a *hostScenario) checkCannotDecrypt(t *testing.T, disk string, old, fresh map[fleet.HostName]*x509.Certificate) {
 	t.Helper()
 	good, err := identity.Open(filepath.Join(a.edges[0].dir, "data", "identity"))
 	if err != nil {
@@ -150,34 +151,34 @@ func (a *apart) opensNothing(t *testing.T, disk string, old, fresh map[fleet.Hos
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, who := range map[string]struct {
+	for name, tc := range map[string]struct {
 		id    *identity.Identity
 		state string
 		had   map[fleet.HostName]*x509.Certificate
 		want  map[fleet.HostName]*x509.Certificate
 	}{
-		"the node that it is for": {good, t.TempDir(), nil, fresh},
-		"the thief":               {thief, filepath.Join(disk, "state"), old, old},
+		"the intended node": {good, t.TempDir(), nil, fresh},
+		"the thief":         {thief, filepath.Join(disk, "state"), old, old},
 	} {
 		certificates := &sni.Table{}
 		s, err := state.Open(state.Options{
-			Dir: who.state, Node: who.id.Trust.Node, Group: who.id.Trust.Group, Cluster: who.id.Trust.Cluster, Incarnation: who.id.Trust.Incarnation,
-			ManifestKeys: who.id.ManifestKeys, RecoveryKey: who.id.Trust.RecoveryKey, HPKEPrivate: who.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
+			Dir: tc.state, Node: tc.id.Trust.Node, Group: tc.id.Trust.Group, Cluster: tc.id.Trust.Cluster, Incarnation: tc.id.Trust.Incarnation,
+			ManifestKeys: tc.id.ManifestKeys, RecoveryKey: tc.id.Trust.RecoveryKey, HPKEPrivate: tc.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		shows := func(when string, want map[fleet.HostName]*x509.Certificate) {
+		checkTable := func(when string, want map[fleet.HostName]*x509.Certificate) {
 			t.Helper()
 			for h := range old {
 				got, ok := certificates.Lookup(string(h))
 				if ok != (want != nil) || ok && !got.Leaf.Equal(want[h]) {
-					t.Errorf("%s: %s opens the key of %s: %v", when, name, h, ok)
+					t.Errorf("%s: %s has an unexpected certificate for %s (found: %v)", when, name, h, ok)
 				}
 			}
 		}
-		shows("before", who.had)
+		checkTable("before", tc.had)
 		s.Apply(t.Context(), set, fetch)
-		shows("after", who.want)
+		checkTable("after", tc.want)
 	}
 }

@@ -15,23 +15,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-func TestStory(t *testing.T) {
+func TestDevfleet_Demo(t *testing.T) {
 	t.Parallel()
 	home := t.TempDir()
-	// The variable marks every process of the fleet: the origin's command line does not name the directory.
+	// TMPDIR marks every process of the fleet, including the origin, whose command line does not contain the directory.
 	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--once", "--dir", filepath.Join(home, "fleet"), "--address-block", addressBlock(t))
 	out := &buffer{}
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	end(t, cmd, syscall.SIGTERM, 3*time.Minute)
+	waitExit(t, cmd, syscall.SIGTERM, 3*time.Minute)
 	t.Logf("\n%s", out)
 	if code := cmd.ProcessState.ExitCode(); code != fleet.ExitOK {
 		t.Errorf("exit code %d", code)
 	}
-	if left := mentioning(t, home); len(left) > 0 {
-		t.Errorf("these processes outlive the fleet: %q", left)
+	if left := processesUsing(t, home); len(left) > 0 {
+		t.Errorf("processes outlive the fleet: %q", left)
 	}
 	if left, err := os.ReadDir(home); err != nil || len(left) > 0 {
 		t.Errorf("files outlive the fleet: %v, %v", left, err)
@@ -60,12 +60,12 @@ func TestDevfleet_KillLeavesNoProcesses(t *testing.T) {
 		return err == nil
 	})
 	const want = 6 // devfleet, member, supervisor, worker, origin and Pebble
-	if got := slices.Compact(slices.Sorted(slices.Values(mentioning(t, home)))); len(got) < want {
+	if got := slices.Compact(slices.Sorted(slices.Values(processesUsing(t, home)))); len(got) < want {
 		t.Fatalf("found %d processes, want at least %d: %q", len(got), want, got)
 	}
 	kill()
-	if !within(t, func() bool { return len(mentioning(t, home)) == 0 }) {
-		t.Errorf("processes outlive devfleet: %q", mentioning(t, home))
+	if !eventually(t, func() bool { return len(processesUsing(t, home)) == 0 }) {
+		t.Errorf("processes outlive devfleet: %q", processesUsing(t, home))
 	}
 }
 
@@ -78,8 +78,8 @@ func addressBlock(t *testing.T) string {
 	return block
 }
 
-// mentioning lists the command lines of processes that name path there or in their environment.
-func mentioning(t *testing.T, path string) []string {
+// processesUsing returns the command lines of processes that have path in their command line or environment.
+func processesUsing(t *testing.T, path string) []string {
 	t.Helper()
 	var out []string
 	for _, file := range []string{"cmdline", "environ"} {
@@ -90,7 +90,7 @@ func mentioning(t *testing.T, path string) []string {
 		for _, p := range all {
 			b, err := os.ReadFile(p)
 			if err != nil || !bytes.Contains(b, []byte(path)) {
-				continue // it ended, or is another user's
+				continue // it exited or belongs to another user
 			}
 			line, err := os.ReadFile(filepath.Join(filepath.Dir(p), "cmdline"))
 			if err != nil {

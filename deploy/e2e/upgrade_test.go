@@ -17,10 +17,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// previous is the program of a member that understands the formats before ours only.
+// previous is the member binary that supports only the older formats.
 const previous = "previous/controlplane"
 
-// buildPrevious builds a program as the build before ours was.
+// buildPrevious builds a binary with the tag that emulates the previous version.
 func buildPrevious(t *testing.T, program string) {
 	t.Helper()
 	if err := compile(t.Context(), filepath.Join(binaries, "previous"), "-tags", "previous", "../../"+program); err != nil {
@@ -28,15 +28,15 @@ func buildPrevious(t *testing.T, program string) {
 	}
 }
 
-// upgraded is a cluster of three members, all of the previous build at first.
-type upgraded struct {
+// upgradeCluster is a cluster of three members that all start on the previous build.
+type upgradeCluster struct {
 	t       *testing.T
 	members []*member
 }
 
-func newUpgraded(t *testing.T) *upgraded {
+func newUpgradeCluster(t *testing.T) *upgradeCluster {
 	t.Helper()
-	u := &upgraded{t: t}
+	u := &upgradeCluster{t: t}
 	for _, id := range []string{"m1", "m2", "m3"} {
 		m := newMember(t, id)
 		m.build = previous
@@ -58,8 +58,8 @@ func newUpgraded(t *testing.T) *upgraded {
 	return u
 }
 
-// client calls any of the members as the operator; at calls one of them.
-func (u *upgraded) client(addrs ...string) *client.Client {
+// client returns an operator client for the given addresses, or for all members.
+func (u *upgradeCluster) client(addrs ...string) *client.Client {
 	u.t.Helper()
 	if len(addrs) == 0 {
 		for _, m := range u.members {
@@ -74,20 +74,20 @@ func (u *upgraded) client(addrs ...string) *client.Client {
 	return c
 }
 
-func (u *upgraded) await(what string, ok func() bool) {
+func (u *upgradeCluster) await(condition string, ok func() bool) {
 	u.t.Helper()
-	await(u.t, what, func() bool {
+	await(u.t, condition, func() bool {
 		for _, m := range u.members {
 			if m.cmd != nil && m.cmd.ProcessState == nil && !m.running() {
-				u.t.Fatalf("member %s ended: %s", m.id, m.log)
+				u.t.Fatalf("member %s exited: %s", m.id, m.log)
 			}
 		}
 		return ok()
 	})
 }
 
-// status is what one member says of the cluster.
-func (u *upgraded) status(m *member, query ...string) client.ClusterStatus {
+// status returns one member's view of the cluster.
+func (u *upgradeCluster) status(m *member, query ...string) client.ClusterStatus {
 	u.t.Helper()
 	path := "/v1/cluster"
 	if len(query) > 0 {
@@ -95,13 +95,13 @@ func (u *upgraded) status(m *member, query ...string) client.ClusterStatus {
 	}
 	s, err := client.Get[client.ClusterStatus](u.t.Context(), u.client(m.at(8440)), path, nil)
 	if err != nil {
-		return client.ClusterStatus{} // it starts
+		return client.ClusterStatus{} // still starting
 	}
 	return s
 }
 
-// voters counts those that every running member sees.
-func (u *upgraded) voters() int {
+// voters returns the number of voters, or 0 if any member reports no leader.
+func (u *upgradeCluster) voters() int {
 	n := 0
 	for i, m := range u.members {
 		s, seen := u.status(m), 0
@@ -117,13 +117,13 @@ func (u *upgraded) voters() int {
 	return n
 }
 
-// upgrade replaces the program of one member.
-func (u *upgraded) upgrade(m *member) {
+// upgrade restarts one member with the current build.
+func (u *upgradeCluster) upgrade(m *member) {
 	u.t.Helper()
 	m.stop()
 	m.build = ""
 	m.launch()
-	u.await("member "+m.id+" says that it is upgraded, and votes", func() bool {
+	u.await("member "+m.id+" reports the new format and votes", func() bool {
 		if u.voters() != len(u.members) {
 			return false
 		}
@@ -137,8 +137,8 @@ func (u *upgraded) upgrade(m *member) {
 	})
 }
 
-// load writes until stop, which returns what was acknowledged.
-func (u *upgraded) load() (stop func() []fleet.TenantID) {
+// startLoad writes continuously until stop is called. stop returns the acknowledged tenants.
+func (u *upgradeCluster) startLoad() (stop func() []fleet.TenantID) {
 	ctx, cancel := context.WithCancel(u.t.Context())
 	u.t.Cleanup(cancel)
 	var mu sync.Mutex
@@ -168,8 +168,8 @@ func (u *upgraded) load() (stop func() []fleet.TenantID) {
 	}
 }
 
-// twice makes the same change twice under one idempotency key, and returns the second outcome.
-func (u *upgraded) twice(id fleet.TenantID) error {
+// createTwice sends the same request twice with one idempotency key and returns the second result.
+func (u *upgradeCluster) createTwice(id fleet.TenantID) error {
 	u.t.Helper()
 	var err error
 	for range 2 {
@@ -178,68 +178,68 @@ func (u *upgraded) twice(id fleet.TenantID) error {
 	return err
 }
 
-func TestTheControlPlaneIsUpgradedMemberByMember(t *testing.T) {
+func TestControlPlane_RollingUpgrade(t *testing.T) {
 	if testing.Short() {
-		t.Skip("three members, each started twice")
+		t.Skip("starts three members twice")
 	}
 	t.Parallel()
 	buildPrevious(t, "controlplane/cmd/controlplane")
-	u := newUpgraded(t)
+	u := newUpgradeCluster(t)
 	m1, m2, m3 := u.members[0], u.members[1], u.members[2]
-	n, err := cluster{member: m1}.enrol(m1.must("node", "join-token"), "n1", time.Now())
+	n, err := cluster{member: m1}.enroll(m1.must("node", "join-token"), "n1", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	stop := u.load()
+	stop := u.startLoad()
 
 	u.upgrade(m2)
 	m1.must("cluster", "transfer-leader", "--to", "m2")
 	u.await("the upgraded member leads", func() bool { return u.status(m1).Leader == "m2" })
 	if s := u.status(m2); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
-		t.Errorf("in between: format %d, older %v", s.Format, s.OlderMembers)
+		t.Errorf("during the upgrade: format %d, older members %v", s.Format, s.OlderMembers)
 	}
 	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "members that understand no newer one: m1,m3") {
-		t.Errorf("cluster status says %s", r.stdout)
+		t.Errorf("cluster status output: %s", r.stdout)
 	}
-	m1.fleetctl("node", "unlock", "n1").says(t, fleet.ExitConflict, "node_unlock needs log format 2", "the members m1, m3 understand 1", "upgrade them")
-	if err := u.twice("held"); !errors.Is(err, fleet.ErrConflict) {
-		t.Errorf("an idempotency key was remembered, which two members do not understand: %v", err)
+	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock needs log format 2", "the members m1, m3 understand 1", "upgrade them")
+	if err := u.createTwice("held"); !errors.Is(err, fleet.ErrConflict) {
+		t.Errorf("repeated request before all members support idempotency keys: got %v, want ErrConflict", err)
 	}
 	u.renew(n, "node_renew")
-	u.snapshot("", fleet.ExitOK)
+	u.restoreWithPrevious("", fleet.ExitOK)
 
-	// One of the old ones is killed, and catches up with what the new one wrote.
+	// An old member is killed and must catch up with entries written by the new leader.
 	if err := m3.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = m3.cmd.Wait() // killed
+	_ = m3.cmd.Wait() // always fails after SIGKILL
 	m3.launch()
 	u.await("the member that was killed is back", func() bool { return u.voters() == len(u.members) && u.status(m3).Applied >= u.status(m2).Applied })
 
 	u.upgrade(m3)
 	u.upgrade(m1)
-	u.await("every member understands the new format", func() bool {
+	u.await("every member supports the new format", func() bool {
 		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m).Format != 2 })
 	})
-	m1.fleetctl("node", "unlock", "n1").says(t, fleet.ExitConflict, "nothing to unlock")
-	if err := u.twice("open"); err != nil {
-		t.Errorf("an idempotency key is not remembered: %v", err)
+	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "nothing to unlock")
+	if err := u.createTwice("open"); err != nil {
+		t.Errorf("repeated request was not replayed: %v", err)
 	}
 	u.renew(n, "node_rotate")
-	u.agree(stop())
-	u.snapshot("this member is older than the cluster: upgrade it", fleet.ExitFailure)
+	u.checkConsistent(stop())
+	u.restoreWithPrevious("this member is older than the cluster: upgrade it", fleet.ExitFailure)
 
-	// There is no way back, and it is said.
+	// A downgrade must fail with a clear error.
 	m3.stop()
 	m3.build = previous
 	r := m3.controlplane("run")
 	if r.code == fleet.ExitOK || !strings.Contains(r.stderr, "this member is older than the cluster: upgrade it") {
-		t.Errorf("the previous build on a new log: %d %s", r.code, r.stderr)
+		t.Errorf("previous build on a new log: %d %s", r.code, r.stderr)
 	}
 }
 
-// renew renews a node's certificate, which leaves an audit entry of that name.
-func (u *upgraded) renew(n *node, operation string) {
+// renew renews a node's certificate and checks that the audit log records the given operation.
+func (u *upgradeCluster) renew(n *node, operation string) {
 	u.t.Helper()
 	key, err := mtls.NewKey()
 	if err != nil {
@@ -253,7 +253,7 @@ func (u *upgraded) renew(n *node, operation string) {
 	if err != nil {
 		u.t.Fatal(err)
 	}
-	answer, err := client.Post[fleet.EnrollResponse](u.t.Context(), u.client(), "/v1/edge/renew", request)
+	resp, err := client.Post[fleet.EnrollResponse](u.t.Context(), u.client(), "/v1/edge/renew", request)
 	if err != nil {
 		u.t.Fatal(err)
 	}
@@ -263,7 +263,7 @@ func (u *upgraded) renew(n *node, operation string) {
 	}
 	dir := u.t.TempDir()
 	cert, keyFile := filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")
-	if err := mtls.WriteIdentity(cert, keyFile, []byte(answer.Certificate), keyPEM); err != nil {
+	if err := mtls.WriteIdentity(cert, keyFile, []byte(resp.Certificate), keyPEM); err != nil {
 		u.t.Fatal(err)
 	}
 	if n.source, err = mtls.OpenSource(cert, keyFile); err != nil {
@@ -274,8 +274,9 @@ func (u *upgraded) renew(n *node, operation string) {
 	}
 }
 
-// snapshot has the previous build read a snapshot of the cluster, which leads on an upgraded member.
-func (u *upgraded) snapshot(says string, code int) {
+// restoreWithPrevious takes a snapshot from an upgraded leader and checks the result of restoring it with the previous
+// build.
+func (u *upgradeCluster) restoreWithPrevious(wantErr string, code int) {
 	u.t.Helper()
 	first, file := u.members[0], filepath.Join(u.t.TempDir(), "edgefleet.snapshot")
 	first.must("cluster", "snapshot", "save", file)
@@ -283,36 +284,36 @@ func (u *upgraded) snapshot(says string, code int) {
 	other.build, other.kek = previous, first.kek
 	other.configure()
 	r := other.controlplane("init", "--from-snapshot", file, "--recovery-key", first.path("recovery.key"), "--yes")
-	if r.code != code || !strings.Contains(r.stderr, says) {
-		u.t.Errorf("the previous build reads a snapshot: %d %s", r.code, r.stderr)
+	if r.code != code || !strings.Contains(r.stderr, wantErr) {
+		u.t.Errorf("restore with the previous build: %d %s", r.code, r.stderr)
 	}
 }
 
-// agree holds every member's state against what was acknowledged, and against the others'.
-func (u *upgraded) agree(acknowledged []fleet.TenantID) {
+// checkConsistent verifies that no acknowledged write was lost and that all members have the same state.
+func (u *upgradeCluster) checkConsistent(acknowledged []fleet.TenantID) {
 	u.t.Helper()
 	tenants, err := client.All[fleet.Tenant](u.t.Context(), u.client(), "/v1/tenants", nil)
 	if err != nil {
 		u.t.Fatal(err)
 	}
-	there := map[fleet.TenantID]bool{}
+	exists := map[fleet.TenantID]bool{}
 	for _, tenant := range tenants {
-		there[tenant.ID] = true
+		exists[tenant.ID] = true
 	}
 	for _, id := range acknowledged {
-		if !there[id] {
-			u.t.Errorf("the acknowledged tenant %s is lost", id)
+		if !exists[id] {
+			u.t.Errorf("acknowledged tenant %s was lost", id)
 		}
 	}
 	if len(acknowledged) < 50 {
-		u.t.Errorf("%d writes were acknowledged: there was no load", len(acknowledged))
+		u.t.Errorf("got %d acknowledged writes, want at least 50", len(acknowledged))
 	}
 	u.await("all members have the same state", func() bool {
-		var hashes, at []string
+		var hashes, indexes []string
 		for _, m := range u.members {
 			s := u.status(m, "hash=true")
-			hashes, at = append(hashes, s.StateHash), append(at, fmt.Sprint(s.Applied))
+			hashes, indexes = append(hashes, s.StateHash), append(indexes, fmt.Sprint(s.Applied))
 		}
-		return len(slices.Compact(hashes)) == 1 && hashes[0] != "" && len(slices.Compact(at)) == 1
+		return len(slices.Compact(hashes)) == 1 && hashes[0] != "" && len(slices.Compact(indexes)) == 1
 	})
 }

@@ -23,20 +23,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// wire reads what nodes send to a member: it shows them the member's certificates, and the member theirs.
-type wire struct {
-	d     *divided
+// interceptor is a TLS man-in-the-middle between nodes and a member. It uses their real certificates to record the
+// nodes' traffic.
+type interceptor struct {
+	d     *proxiedCluster
 	edges []*runningEdge
 
 	mu sync.Mutex
-	// sent are the bytes that nodes sent on each connection, by protocol.
+	// sent holds the bytes that nodes sent on each connection, by protocol.
 	sent map[string][]*bytes.Buffer
 }
 
-// open takes the TLS off a connection between a node and a port of the member.
-func (w *wire) open(protocol string, in, out net.Conn) (node, member net.Conn, err error) {
+// intercept terminates TLS on a connection between a node and the member.
+func (w *interceptor) intercept(protocol string, in, out net.Conn) (node, member net.Conn, err error) {
 	own := map[string]string{"nats": "member", "https": "api"}[protocol]
-	if protocol == "nats" { // the server speaks first, in plain text
+	if protocol == "nats" { // the server sends its INFO line in plaintext first
 		for b := make([]byte, 1); b[0] != '\n'; {
 			if _, err := out.Read(b); err != nil {
 				return nil, nil, err
@@ -54,9 +55,9 @@ func (w *wire) open(protocol string, in, out net.Conn) (node, member net.Conn, e
 	if err := server.Handshake(); err != nil {
 		return nil, nil, err
 	}
-	asking := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"http/1.1"}}
-	if shown := server.ConnectionState().PeerCertificates; len(shown) > 0 && len(shown[0].URIs) == 1 {
-		id, err := fleet.ParseSPIFFE(shown[0].URIs[0].String()) // the member verifies what it is shown in its turn
+	clientTLS := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"http/1.1"}}
+	if peerCerts := server.ConnectionState().PeerCertificates; len(peerCerts) > 0 && len(peerCerts[0].URIs) == 1 {
+		id, err := fleet.ParseSPIFFE(peerCerts[0].URIs[0].String()) // the member does the actual verification
 		if err != nil {
 			return nil, nil, err
 		}
@@ -66,45 +67,45 @@ func (w *wire) open(protocol string, in, out net.Conn) (node, member net.Conn, e
 			}
 			files, err := filepath.Glob(filepath.Join(e.dir, "data", "identity", "node.*"))
 			if err != nil || len(files) != 2 {
-				return nil, nil, fmt.Errorf("the identity of %s: %q, %w", e.id, files, err)
+				return nil, nil, fmt.Errorf("identity files of %s: %q, %w", e.id, files, err)
 			}
 			pair, err := tls.LoadX509KeyPair(files[0], files[1])
 			if err != nil {
 				return nil, nil, err
 			}
-			asking.Certificates = []tls.Certificate{pair}
+			clientTLS.Certificates = []tls.Certificate{pair}
 		}
 	}
 	copied := &bytes.Buffer{}
 	w.mu.Lock()
 	w.sent[protocol] = append(w.sent[protocol], copied)
 	w.mu.Unlock()
-	return &noted{Conn: server, w: w, to: copied}, tls.Client(out, asking), nil
+	return &recordingConn{Conn: server, w: w, to: copied}, tls.Client(out, clientTLS), nil
 }
 
-// noted keeps what is read from a connection.
-type noted struct {
+// recordingConn records everything read from a connection.
+type recordingConn struct {
 	net.Conn
-	w  *wire
+	w  *interceptor
 	to *bytes.Buffer
 }
 
-func (n *noted) Read(b []byte) (int, error) {
+func (n *recordingConn) Read(b []byte) (int, error) {
 	size, err := n.Conn.Read(b)
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	_, _ = n.to.Write(b[:size]) // a buffer takes everything
+	_, _ = n.to.Write(b[:size]) // never fails
 	return size, err
 }
 
-// message is one that a node sent.
+// message is a message sent by a node.
 type message struct {
-	carrier string
-	body    []byte
+	transport string
+	body      []byte
 }
 
-// messages are those that were sent whole so far, and all bytes.
-func (w *wire) messages(t *testing.T) (out []message, all []byte) {
+// messages returns the complete messages so far, and all raw bytes.
+func (w *interceptor) messages(t *testing.T) (out []message, all []byte) {
 	t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -115,9 +116,9 @@ func (w *wire) messages(t *testing.T) (out []message, all []byte) {
 			for {
 				m, err := map[string]func(*bufio.Reader) (message, error){"nats": readNATS, "https": readHTTP}[protocol](r)
 				if err != nil {
-					break // the rest is under way
+					break // the rest is incomplete
 				}
-				if m.carrier != "" {
+				if m.transport != "" {
 					out = append(out, m)
 				}
 			}
@@ -126,7 +127,7 @@ func (w *wire) messages(t *testing.T) (out []message, all []byte) {
 	return out, all
 }
 
-// readNATS reads one operation of the client protocol; those that carry nothing have no carrier.
+// readNATS reads one operation of the NATS client protocol. The transport is empty for operations other than publish.
 func readNATS(r *bufio.Reader) (message, error) {
 	line, err := r.ReadString('\n')
 	if err != nil {
@@ -163,16 +164,16 @@ func readHTTP(r *bufio.Reader) (message, error) {
 	return message{"https " + req.Method + " " + req.URL.Path, body}, err
 }
 
-// fields adds the names of the fields of a JSON value.
-func fields(prefix string, v any, to map[string]bool) {
+// collectFields adds the dotted field names of a JSON value to the set to.
+func collectFields(prefix string, v any, to map[string]bool) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, inner := range v {
-			fields(strings.TrimPrefix(prefix+"."+name, "."), inner, to)
+			collectFields(strings.TrimPrefix(prefix+"."+name, "."), inner, to)
 		}
 	case []any:
 		for _, inner := range v {
-			fields(prefix, inner, to)
+			collectFields(prefix, inner, to)
 		}
 	default:
 		if prefix != "" && v != nil {
@@ -181,52 +182,52 @@ func fields(prefix string, v any, to map[string]bool) {
 	}
 }
 
-// manifest reads every connection of the nodes with their member, and holds it against what the tenant is told.
-func (d *divided) manifest(t *testing.T) {
+// testDataManifest intercepts all traffic from nodes to the member and compares it with the tenant's data manifest.
+func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	for _, e := range d.edges {
-		await(t, e.id+" has no event left", func() bool { return e.metric(t, "edgefleet_spool_events") == 0 })
+		await(t, e.id+" has drained its spool", func() bool { return e.metric(t, "edgefleet_spool_events") == 0 })
 	}
-	stored := d.stored(t)
-	fresh := d.prepare(t, "n3")
-	w := &wire{d: d, edges: append(slices.Clone(d.edges), fresh), sent: map[string][]*bytes.Buffer{}}
-	for protocol, g := range map[string]*gate{"https": d.api, "nats": d.nats} {
-		g.shut()
-		g.wrap = func(in, out net.Conn) (net.Conn, net.Conn, error) { return w.open(protocol, in, out) }
-		g.open()
+	stored := d.storedEvents(t)
+	fresh := d.prepareNode(t, "n3")
+	w := &interceptor{d: d, edges: append(slices.Clone(d.edges), fresh), sent: map[string][]*bytes.Buffer{}}
+	for protocol, g := range map[string]*portProxy{"https": d.api, "nats": d.nats} {
+		g.block()
+		g.wrap = func(in, out net.Conn) (net.Conn, net.Conn, error) { return w.intercept(protocol, in, out) }
+		g.unblock()
 	}
-	d.enrol(t, fresh)
-	d.up(t)
-	d.connected(t, 1)
+	d.enroll(t, fresh)
+	d.awaitNodes(t)
+	d.awaitConnected(t, 1)
 	secret, page := marker("geheim"), marker("seen")
-	d.visit(t, page, secret)
-	d.count(t, w)
+	d.sendSecrets(t, page, secret)
+	d.triggerCounters(t, w)
 	var listed client.DataManifest
-	await(t, "the tenant is told of endpoints", func() bool {
+	await(t, "the data manifest counts endpoint usage", func() bool {
 		var err error
-		listed, err = client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(dividedTenant, "data-manifest"), nil)
+		listed, err = client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
 		return err == nil && listed.Count(fleet.DataUsage).Count > 0
 	})
-	await(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, dividedTenant, page); return ok })
-	d.nats.shut()
+	await(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, proxiedTenant, page); return ok })
+	d.nats.block()
 	d.addRule(t)
-	await(t, "nodes ask by HTTPS", func() bool {
+	await(t, "nodes fetch blobs over HTTPS", func() bool {
 		ms, _ := w.messages(t)
-		return slices.ContainsFunc(ms, func(m message) bool { return strings.HasPrefix(m.carrier, "https GET /v1/edge/blobs/") })
+		return slices.ContainsFunc(ms, func(m message) bool { return strings.HasPrefix(m.transport, "https GET /v1/edge/blobs/") })
 	})
-	d.nats.open()
-	d.connected(t, 1)
+	d.nats.unblock()
+	d.awaitConnected(t, 1)
 
 	messages, all := w.messages(t)
 	if bytes.Contains(all, []byte(secret)) || !bytes.Contains(all, []byte(page)) {
-		t.Errorf("in %d bytes that left nodes, a secret of a request is: %v; its event is: %v", len(all), bytes.Contains(all, []byte(secret)), bytes.Contains(all, []byte(page)))
+		t.Errorf("%d bytes left the nodes; contains the secret: %v, want false; contains the event: %v, want true", len(all), bytes.Contains(all, []byte(secret)), bytes.Contains(all, []byte(page)))
 	}
-	d.named(t, listed, messages)
-	await(t, "what was sent is what is stored and counted", func() bool {
-		sent, now, hits := map[fleet.EventID]bool{}, d.stored(t), uint64(0)
+	d.checkDeclared(t, listed, messages)
+	await(t, "sent, stored and counted events agree", func() bool {
+		sent, now, hits := map[fleet.EventID]bool{}, d.storedEvents(t), uint64(0)
 		messages, _ := w.messages(t)
 		for _, m := range messages {
 			var e fleet.EventMessage
-			if !strings.HasPrefix(m.carrier, "nats ev.") || json.Unmarshal(m.body, &e) != nil {
+			if !strings.HasPrefix(m.transport, "nats ev.") || json.Unmarshal(m.body, &e) != nil {
 				continue
 			}
 			if _, before := stored[e.Event.ID]; !before {
@@ -236,26 +237,26 @@ func (d *divided) manifest(t *testing.T) {
 		for _, n := range now {
 			hits += n
 		}
-		m, err := client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(dividedTenant, "data-manifest"), nil)
+		m, err := client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
 		return err == nil && len(sent) > 0 && len(now) == len(stored)+len(sent) && m.Count(fleet.DataEvents).Count == hits
 	})
 }
 
-// named holds every field of every message against the manifest, and every class against the messages.
-func (d *divided) named(t *testing.T, listed client.DataManifest, messages []message) {
+// checkDeclared verifies that the data manifest declares every field of every message, and that every class occurred.
+func (d *proxiedCluster) checkDeclared(t *testing.T, listed client.DataManifest, messages []message) {
 	t.Helper()
 	seen := map[string]int{}
-	unnamed := map[string]bool{}
+	undeclared := map[string]bool{}
 	for _, m := range messages {
 		i := slices.IndexFunc(listed.Classes, func(c client.DataClass) bool {
-			return slices.ContainsFunc(c.Transports, func(carrier string) bool { return strings.HasPrefix(m.carrier, carrier) })
+			return slices.ContainsFunc(c.Transports, func(carrier string) bool { return strings.HasPrefix(m.transport, carrier) })
 		})
 		if i < 0 {
-			if m.carrier == "https POST /v1/join-tokens" {
-				continue // the operator's, who goes the same way to the member
+			if m.transport == "https POST /v1/join-tokens" {
+				continue // sent by the operator through the same proxy
 			}
-			if !strings.HasPrefix(m.carrier, "nats $JS.") || len(m.body) > 0 {
-				unnamed[m.carrier] = true
+			if !strings.HasPrefix(m.transport, "nats $JS.") || len(m.body) > 0 {
+				undeclared[m.transport] = true
 			}
 			continue
 		}
@@ -265,18 +266,18 @@ func (d *divided) named(t *testing.T, listed client.DataManifest, messages []mes
 		if len(m.body) > 0 {
 			var v any
 			if err := json.Unmarshal(m.body, &v); err != nil {
-				t.Errorf("%s: %v", m.carrier, err)
+				t.Errorf("%s: %v", m.transport, err)
 			}
-			fields("", v, found)
+			collectFields("", v, found)
 		}
 		for name := range found {
 			if !slices.ContainsFunc(c.Fields, func(f fleet.DataField) bool { return f.Name == name || strings.HasPrefix(name, f.Name+".") }) {
-				unnamed[c.Name+": "+name] = true
+				undeclared[c.Name+": "+name] = true
 			}
 		}
 	}
-	if len(unnamed) > 0 {
-		t.Errorf("these left a node, and the manifest does not name them: %q", slices.Sorted(maps.Keys(unnamed)))
+	if len(undeclared) > 0 {
+		t.Errorf("sent by a node but not declared in the data manifest: %q", slices.Sorted(maps.Keys(undeclared)))
 	}
 	for _, name := range []string{fleet.DataEvents, fleet.DataUsage, fleet.DataCounts, fleet.DataStatus, fleet.DataContent, fleet.DataIdentity} {
 		if seen[name] == 0 {
@@ -286,26 +287,26 @@ func (d *divided) named(t *testing.T, listed client.DataManifest, messages []mes
 	t.Logf("%d messages: %v", len(messages), seen)
 }
 
-// count limits how fast requests may come, far above what comes, and sends some until a node has told others what it counted.
-func (d *divided) count(t *testing.T, w *wire) {
+// triggerCounters adds a very high rate limit and sends requests until a node publishes its counters.
+func (d *proxiedCluster) triggerCounters(t *testing.T, w *interceptor) {
 	t.Helper()
 	spec := fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 100_000}, Comment: "manifest"}
-	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(dividedTenant, "rules"), nil, client.RuleCreate{Spec: spec}, nil); err != nil {
+	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, client.RuleCreate{Spec: spec}, nil); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "nodes compare what they count", func() bool {
+	await(t, "a node publishes rate limit counters", func() bool {
 		for range 20 {
-			d.visitors[0].wants(t, http.StatusOK, "/")
+			d.clients[0].expect(t, http.StatusOK, "/")
 		}
 		messages, _ := w.messages(t)
-		return slices.ContainsFunc(messages, func(m message) bool { return strings.HasPrefix(m.carrier, "nats cnt.") })
+		return slices.ContainsFunc(messages, func(m message) bool { return strings.HasPrefix(m.transport, "nats cnt.") })
 	})
 }
 
-// stored are the tenant's events, and how many hits each stands for.
-func (d *divided) stored(t *testing.T) map[fleet.EventID]uint64 {
+// storedEvents returns the number of hits of each of the tenant's events.
+func (d *proxiedCluster) storedEvents(t *testing.T) map[fleet.EventID]uint64 {
 	t.Helper()
-	all, err := client.All[fleet.Event](t.Context(), d.tenant, tenantPath(dividedTenant, "events"), map[string][]string{"limit": {"100"}})
+	all, err := client.All[fleet.Event](t.Context(), d.tenant, tenantPath(proxiedTenant, "events"), map[string][]string{"limit": {"100"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -316,21 +317,21 @@ func (d *divided) stored(t *testing.T) map[fleet.EventID]uint64 {
 	return out
 }
 
-// visit logs in as three people do, and attacks a page with a secret in the request.
-func (d *divided) visit(t *testing.T, page, secret string) {
+// sendSecrets logs in from three client addresses and attacks a page, with the secret in each request.
+func (d *proxiedCluster) sendSecrets(t *testing.T, page, secret string) {
 	t.Helper()
 	for range 3 {
-		transport := d.visitors[0].http.Transport.(*http.Transport).Clone()
-		dialer := from(testenv.LoopbackIP())
+		transport := d.clients[0].http.Transport.(*http.Transport).Clone()
+		dialer := dialerFrom(testenv.LoopbackIP())
 		transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return dialer.DialContext(ctx, network, d.edges[0].at(8443))
 		}
-		c := &http.Client{Transport: transport, Timeout: patience}
+		c := &http.Client{Transport: transport, Timeout: waitTimeout}
 		res, err := c.Post("https://"+net.JoinHostPort(string(d.host), "8443")+"/account/login?step=2&note="+secret, "application/json", strings.NewReader(`{"user":"ann","birthDate":"`+secret+`"}`))
 		if err != nil {
 			t.Fatal(err)
 		}
 		_ = res.Body.Close()
 	}
-	d.visitors[0].wants(t, http.StatusForbidden, attack(page)+"&password="+secret)
+	d.clients[0].expect(t, http.StatusForbidden, attack(page)+"&password="+secret)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// parentZone is the world's DNS as far as the edge zone is concerned: it answers with the name servers it was told.
+// parentZone stands in for the parent of the edge zone. It answers NS queries with the configured servers.
 type parentZone struct {
 	servers atomic.Pointer[[]string]
 	rcode   atomic.Int32
@@ -26,10 +26,10 @@ func (p *parentZone) ServeDNS(w dns.ResponseWriter, r *dns.Msg) {
 			m.Answer = append(m.Answer, &dns.NS{Hdr: dns.RR_Header{Name: r.Question[0].Name, Rrtype: dns.TypeNS, Class: dns.ClassINET, Ttl: 60}, Ns: s})
 		}
 	}
-	_ = w.WriteMsg(m) // a test that gets no answer fails by itself
+	_ = w.WriteMsg(m) // the test fails on the missing answer
 }
 
-// listen serves the zone by UDP and returns the address.
+// listen serves the zone over UDP and returns the address.
 func (p *parentZone) listen(t *testing.T) string {
 	t.Helper()
 	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
@@ -51,7 +51,7 @@ func (p *parentZone) listen(t *testing.T) string {
 	return conn.LocalAddr().String()
 }
 
-func TestClusterCheckSaysHowToDelegateTheZone(t *testing.T) {
+func TestClusterCheck_ZoneDelegation(t *testing.T) {
 	t.Parallel()
 	parent := &parentZone{}
 	m := newMember(t, "m1")
@@ -59,7 +59,7 @@ func TestClusterCheckSaysHowToDelegateTheZone(t *testing.T) {
 	m.configure()
 	m.initialize()
 	m.start()
-	// The records are what the owner of the parent zone has to set.
+	// The output must list the records to create in the parent zone.
 	records := []string{"set in the zone example:", "edge.example NS m1.ns.edge.example", "m1.ns.edge.example A " + m.ip}
 
 	for _, tt := range []struct {
@@ -72,7 +72,7 @@ func TestClusterCheckSaysHowToDelegateTheZone(t *testing.T) {
 		{"not delegated", nil, dns.RcodeSuccess, fleet.ExitFailure, append([]string{"fail", "edge.example is not delegated"}, records...)},
 		{"no such name", nil, dns.RcodeNameError, fleet.ExitFailure, append([]string{"fail", "edge.example is not delegated"}, records...)},
 		{"delegated elsewhere", []string{"ns1.parking.example."}, dns.RcodeSuccess, fleet.ExitFailure, append([]string{"fail", "delegated to ns1.parking.example"}, records...)},
-		{"the resolver refuses", nil, dns.RcodeRefused, fleet.ExitFailure, append([]string{"fail", "cannot be looked up", "REFUSED"}, records...)},
+		{"resolver refuses", nil, dns.RcodeRefused, fleet.ExitFailure, append([]string{"fail", "cannot be looked up", "REFUSED"}, records...)},
 		{"delegated", []string{"M1.NS.edge.example."}, dns.RcodeSuccess, fleet.ExitOK, []string{"ok", "edge.example is delegated to m1.ns.edge.example"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestClusterCheckSaysHowToDelegateTheZone(t *testing.T) {
 			}
 			for _, w := range tt.words {
 				if !strings.Contains(line, w) {
-					t.Errorf("the line lacks %q: %s", w, line)
+					t.Errorf("missing %q in line: %s", w, line)
 				}
 			}
 		})

@@ -26,7 +26,7 @@ type (
 		Generation uint64         `json:"generation"`
 	}
 	// CertificateRevoke schedules a certificate for revocation by its CA after it has been replaced, or immediately if
-	// Now is set. The result is a fleet.Certificate.
+	// Immediate is set. The result is a fleet.Certificate.
 	CertificateRevoke struct {
 		Host       fleet.HostName         `json:"host"`
 		Tenant     fleet.TenantID         `json:"tenant"`

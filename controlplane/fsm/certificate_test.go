@@ -81,7 +81,7 @@ func TestCertificate_Upload(t *testing.T) {
 		{name: "remove ACME certificate", when: remove(1), wantErr: fleet.ErrConflict, errContains: "was not uploaded"},
 		{name: "remove with stale generation", given: []command.Body{uploaded}, when: remove(1), wantErr: fleet.ErrChanged},
 		{name: "disabling ACME cancels orders", when: policy(fleet.CertificateUploaded), object: "host/a.example.com", tenant: "acme", then: wantCertificate(1, "", 0)},
-		{name: "invalid certificate policy", when: policy("elsewhere"), wantErr: fleet.ErrInvalid, errContains: "acme, own or none"},
+		{name: "invalid certificate policy", when: policy("elsewhere"), wantErr: fleet.ErrInvalid, errContains: "acme, uploaded or none"},
 		{name: "TLS settings without certificate", when: with(policy(fleet.CertificateNone), func(b *command.HostPut) { b.Spec.TLS.HSTS.MaxAge = 31536000 }), wantErr: fleet.ErrInvalid, errContains: "hsts"},
 	})
 }

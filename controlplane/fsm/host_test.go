@@ -80,7 +80,7 @@ func TestHosts(t *testing.T) {
 		{name: "invalid mode", when: with(host("new.example.com", "acme", "lz"), func(b *command.HostPut) { b.Spec.Mode = "x" }), wantErr: fleet.ErrInvalid},
 		{name: "origin is a node address", when: updateHost("a.example.com", "acme", "https://198.51.100.1"), wantErr: fleet.ErrInvalid, errContains: "edge itself"},
 		{name: "origin is a revoked node's address", given: []command.Body{command.NodeRevoke{ID: "n1"}}, when: updateHost("a.example.com", "acme", "https://198.51.100.1"), object: "host/a.example.com", tenant: "acme"},
-		{name: "origin in edge zone", when: updateHost("a.example.com", "acme", "https://lb.edge.example.net."), wantErr: fleet.ErrInvalid, errContains: "leads back"},
+		{name: "origin in edge zone", when: updateHost("a.example.com", "acme", "https://lb.edge.example.net."), wantErr: fleet.ErrInvalid, errContains: "points back"},
 		{name: "private origin", when: updateHost("a.example.com", "acme", "http://10.0.0.1"), wantErr: fleet.ErrInvalid, errContains: "--allow-origin 10.0.0.0/8"},
 		{name: "IPv4-mapped private origin", when: updateHost("a.example.com", "acme", "http://[::ffff:10.0.0.1]"), wantErr: fleet.ErrInvalid, errContains: "not public"},
 		{name: "allowlisted private origin", given: allowed("10.0.0.0/8"), when: updateHost("a.example.com", "acme", "http://10.0.0.1"), object: "host/a.example.com", tenant: "acme"},

@@ -45,7 +45,7 @@ func TestIncident_Lifecycle(t *testing.T) {
 			}
 		}},
 		{name: "add unknown tenant", given: []command.Body{open}, when: command.IncidentAdvance{ID: "in-1", To: fleet.IncidentAcknowledged, Tenants: []fleet.TenantID{"none"}}, wantErr: fleet.ErrNotFound},
-		{name: "resolve twice", given: []command.Body{open, resolved("in-1")}, when: resolved("in-1"), wantErr: fleet.ErrConflict, errContains: "is resolved since"},
+		{name: "resolve twice", given: []command.Body{open, resolved("in-1")}, when: resolved("in-1"), wantErr: fleet.ErrConflict, errContains: "is resolved (since"},
 		{name: "resolve unknown incident", when: resolved("in-1"), wantErr: fleet.ErrNotFound},
 	})
 }

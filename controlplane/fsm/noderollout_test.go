@@ -85,7 +85,7 @@ func TestNodeRollouts(t *testing.T) {
 	}
 	runCases(t, []testCase{
 		{name: "start", when: start, object: "node_rollout/ro1"},
-		{name: "duplicate node", when: duplicate, wantErr: fleet.ErrInvalid, errContains: "each node waits in one wave"},
+		{name: "duplicate node", when: duplicate, wantErr: fleet.ErrInvalid, errContains: "waiting in exactly one wave"},
 		{name: "client-owned group", given: []command.Body{command.GroupPut{Put: command.Put{Create: true}, Name: "onprem", Spec: fleet.GroupSpec{Form: fleet.OnPremise}}}, when: startRollout("ro1", "onprem"), wantErr: fleet.ErrDenied, errContains: "the client owns"},
 		{name: "supersede", given: active, when: superseding, object: "node_rollout/ro2", then: func(t *testing.T, v *state.View) {
 			if r, _ := v.NodeRollout("ro1"); r.State != fleet.NodeRolloutSuperseded {

@@ -164,7 +164,7 @@ func TestCanary_PromotesAndIsolatesTenants(t *testing.T) {
 		c.mu.Lock()
 		c.node.Rejected[0].Digest, c.node.Rejected[0].Reason = rejected, "rule r2: bad"
 		c.mu.Unlock()
-		c.wantAfter(3*time.Second, "acme stopped node n1 does not load it: rule r2: bad")
+		c.wantAfter(3*time.Second, "acme stopped node n1 rejected it: rule r2: bad")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -195,7 +195,7 @@ func TestCanary_StopsOnFailures(t *testing.T) {
 		want   string
 	}{
 		"panic":  {func(r *fleet.Report) { r.Counters[0].Panics++ }, "acme stopped 1 requests panicked on node n1 while it ran the change"},
-		"errors": {func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 }, "acme stopped 10 of 10 requests failed on node n1 since the change, before it 0 %"},
+		"errors": {func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 }, "acme stopped 10 of 10 requests failed on node n1 since the change (baseline 0 %)"},
 		"crash":  {func(r *fleet.Report) { r.Boot = "b2" }, "acme canary"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -232,8 +232,8 @@ func TestCanary_StopsLockout(t *testing.T) {
 		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 120, Blocked: 20, LockedOutHost: "acme.example.com", LockedOutClients: 9}}
 		c.mu.Unlock()
 		c.wantAfter(4*time.Second, "acme canary") // although the bake has ended
-		c.wantAfter(6*time.Second, "acme stopped nobody gets through to acme.example.com any more: node n1 blocked requests of 9 clients in which nothing was found before. "+
-			"If that is meant, first have them found (fleetctl detector add . --type custom --experimental), and block them when every node has that")
+		c.wantAfter(6*time.Second, "acme stopped no client can reach acme.example.com anymore: node n1 blocked previously clean requests from 9 clients. "+
+			"If this is intended, first detect them (fleetctl detector add . --type custom --experimental), then block them once every node has that rule")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -249,7 +249,7 @@ func TestCanary_WaitsForBundleFormat(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.addRule("beta", "r2")
-		c.wantAfter(time.Second, "acme waiting it has settings that the nodes do not know: upgrade them to release dev or a newer one, beta canary")
+		c.wantAfter(time.Second, "acme waiting it uses settings that the nodes do not support: upgrade them to release dev or later, beta canary")
 		for _, n := range c.state.Read().Nodes() {
 			n.Observed.Format = fleet.BundleFormat
 			tx := c.state.Write()

@@ -90,10 +90,10 @@ func TestKillSwitch_IgnoresFreezeAndExpires(t *testing.T) {
 
 func TestKillSwitch_RollsBackWithoutRetry(t *testing.T) {
 	for wantDetail, effect := range map[string]func(*fakeNode){
-		"errors is 0.5":    func(h *fakeNode) { h.metrics.Errors += 50 },
-		"panics is 0.1":    func(h *fakeNode) { h.metrics.Panics += 10 },
-		"not a type":       func(h *fakeNode) { h.report.Manifests[0].Reason = "it is not a type" },
-		"its worker ended": func(h *fakeNode) { h.report.Boot += "x" },
+		"errors is 0.5":     func(h *fakeNode) { h.metrics.Errors += 50 },
+		"panics is 0.1":     func(h *fakeNode) { h.metrics.Panics += 10 },
+		"not a type":        func(h *fakeNode) { h.report.Manifests[0].Reason = "it is not a type" },
+		"its worker exited": func(h *fakeNode) { h.report.Boot += "x" },
 	} {
 		t.Run(wantDetail, func(t *testing.T) {
 			run(t, 3, false, func(c *cluster, lead func(int) func()) {

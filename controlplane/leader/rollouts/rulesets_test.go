@@ -117,7 +117,7 @@ func TestRuleset_RollsBackBadRules(t *testing.T) {
 		"cpu_per_request":  func(h *fakeNode) { h.metrics.CPU++ },
 		"does not compile": func(h *fakeNode) { h.report.Manifests[0].Reason = "it does not compile" },
 		// crashes before the acknowledgment
-		"its worker ended": func(h *fakeNode) { h.report.Boot, h.report.Manifests = "b2", nil },
+		"its worker exited": func(h *fakeNode) { h.report.Boot, h.report.Manifests = "b2", nil },
 	} {
 		t.Run(wantDetail, func(t *testing.T) {
 			run(t, 3, false, func(c *cluster, lead func(int) func()) {

@@ -29,8 +29,8 @@ import (
 
 // CanaryLibrary provides the bundles that canaries run.
 type CanaryLibrary interface {
-	// Trial returns the digest of a tenant's bundle with the change under test. It reports false until the library has
-	// caught up with index.
+	// CanaryDigest returns the digest of a tenant's bundle with the change under test. It reports false until the
+	// library has caught up with index.
 	CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool)
 	Blob(d fleet.Digest) ([]byte, error)
 }

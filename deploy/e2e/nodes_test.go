@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
@@ -21,6 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -238,4 +240,81 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(good.Trust.Node), nil, nil, nil); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("write without a quorum: got %v, want ErrUnavailable", err)
 	}
+}
+
+// edge is a configured node that is not yet enrolled.
+type edge struct {
+	t       *testing.T
+	dir, ip string
+	id      string
+	members []string
+}
+
+func newEdge(t *testing.T, id string, m *member) *edge {
+	t.Helper()
+	e := &edge{t: t, dir: t.TempDir(), ip: testenv.LoopbackIP(), id: id, members: []string{m.at(8440)}}
+	e.configure()
+	return e
+}
+
+func (e *edge) at(port int) string { return fmt.Sprintf("%s:%d", e.ip, port) }
+func (e *edge) file() string       { return filepath.Join(e.dir, "edge.yaml") }
+
+// configure writes the configuration file; see member.configure.
+func (e *edge) configure(lines ...string) {
+	e.t.Helper()
+	text := fmt.Sprintf(`data_dir: %s/data
+node: %s
+addresses: [%s]
+https_listen: %[3]s:8443
+http_listen: %[3]s:8080
+admin_listen: %[3]s:9180
+control_plane: ["%[4]s"]
+dns_drain_delay: 0s
+`, e.dir, e.id, e.ip, e.members[0])
+	write(e.t, e.file(), edit(text, lines))
+}
+
+// run runs the supervisor and expects it to exit.
+func (e *edge) run(token string) result {
+	e.t.Helper()
+	return run(e.t, "edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())
+}
+
+// A node of the previous build runs next to a current node. It is not sent settings that it does not support, and keeps
+// the tenant's previous rules.
+func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds a second version of the binaries")
+	}
+	t.Parallel()
+	buildPrevious(t, "edgenode/cmd/edgenode")
+	c := newCluster(t)
+	var e *edge
+	for _, id := range []string{"n1", "n2"} {
+		e = newEdge(t, id, c.member)
+		if id == "n1" {
+			e.configure("worker: " + filepath.Join(binaries, "previous/edgenode"))
+		}
+		e.start(c.must("node", "join-token"))
+	}
+	status := func(tenant, want string) func() bool {
+		return func() bool {
+			return strings.Contains(c.fleetctl("ruleset", "status", "--tenant", tenant).stdout, want)
+		}
+	}
+	c.must("rule", "add", "--tenant", "red", "--pattern", "first", "--type", "custom")
+	await(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
+	c.must("rule", "add", "--tenant", "red", "--kind", "vpatch", "--pattern", "second")
+	await(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
+	const reason = "it has settings that the node, of release dev, does not know: upgrade it to release dev or a newer one"
+	await(t, "the status explains why the old node is behind", status("red", reason))
+	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
+		t.Errorf("node show output: %s", r.stdout)
+	}
+	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "of tenant red do not load") {
+		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
+	}
+	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")
+	await(t, "other tenants' changes reach the old node", status("blue", "live on 2/2 nodes"))
 }

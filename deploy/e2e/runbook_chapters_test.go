@@ -26,8 +26,9 @@ func TestRunbook(t *testing.T) {
 	t.Parallel()
 	l := &runbookEnv{runbook: openRunbook(t), t: t}
 	for _, chapter := range []func(){
-		l.startAndStop, l.members, l.upgrade, l.systemdInstall, l.edgeNodes, l.hostsAndRules, l.tokens, l.events, l.users, l.twoPersonApproval, l.audit, l.backupAndCorruption, l.restore, l.rotateKEK, l.lostQuorum, l.allMembersLost,
-		l.consul,
+		l.startAndStop, l.members, l.upgrade, l.systemdInstall, l.edgeNodes, l.hostsAndRules,
+		l.tokens, l.events, l.users, l.twoPersonApproval, l.audit,
+		l.backupAndCorruption, l.restore, l.rotateKEK, l.lostQuorum, l.allMembersLost, l.consul,
 	} {
 		chapter()
 	}
@@ -438,112 +439,6 @@ func (l *runbookEnv) audit() {
 	r.mustRun("fleetctl audit export audit.ndjson")
 	r.mustRun("fleetctl audit verify audit.ndjson --key audit-key.pem")
 	r.mustRun("fleetctl audit verify --key audit-key.pem")
-}
-
-func (l *runbookEnv) backupAndCorruption() {
-	r := l.chapterOn("Backup and restore", l.m1, l.m1.env())
-	r.mustRun("fleetctl cluster snapshot save edgefleet.snapshot")
-	r.expectContains(r.mustRun("fleetctl cluster snapshot inspect edgefleet.snapshot"), "state hash")
-
-	await(l.t, "a backup exists", func() bool { return l.m1.fleetctl("cluster", "backups").code == fleet.ExitOK })
-	r.mustRun("fleetctl cluster backups")
-	r.expectContains(r.mustRun("fleetctl drill run restore"), "passed", "state hash")
-	r.expectContains(r.tryRun("fleetctl cluster check").stdout, "backup")
-
-	r = l.chapterOn("Disk full", l.m2, l.m1.env())
-	r.expectContains(r.tryRun("fleetctl cluster check").stdout, "disk of m1", "ports of m2")
-	r.expectContains(r.mustRun("curl -s http://127.0.0.1:8444/readyz", "127.0.0.1", l.m2.ip), "ready")
-	r.mustRun("df -h /var/lib/edgefleet/controlplane")
-	r.mustRun("systemctl restart edgefleet-controlplane")
-	await(l.t, "m2 is ready", func() bool { status, _ := l.m2.ready(); return status == http.StatusOK })
-
-	const chapter = "A member refuses to start: its log or snapshot is damaged"
-	l.m2.stop()
-	segments, err := filepath.Glob(l.m2.path("raft/wal/*.wal"))
-	if err != nil || len(segments) == 0 {
-		l.t.Fatalf("no log in %s: %v", l.m2.data(), err)
-	}
-	b := read(l.t, segments[0])
-	copy(b[len(b)/2:], "no log")
-	for i := range min(4096, len(b)) {
-		b[i] ^= 0x55
-	}
-	write(l.t, segments[0], string(b))
-	if res := l.m2.controlplane("run"); res.code == fleet.ExitOK || !strings.Contains(res.stderr, "corrupt") {
-		l.t.Errorf("start with a corrupt log: %d %s", res.code, res.stderr)
-	}
-	r = l.chapterOn(chapter, l.m2, l.m1.env())
-	r.mustRun("fleetctl cluster remove m2 --yes")
-	r.mustRun("mv /var/lib/edgefleet/controlplane /var/lib/edgefleet/controlplane.damaged")
-	l.rejoin(r, "controlplane join … && controlplane run …", l.m2)
-	l.awaitVoters(3)
-}
-
-// rejoin executes a runbook command whose arguments are elided.
-func (l *runbookEnv) rejoin(r *chapterRunner, command string, m *member) {
-	l.t.Helper()
-	r.member = m
-	r.mustRun(command, "join …", "join --config "+m.file()+" --address "+l.m1.at(8440)+" --token "+l.m1.must("cluster", "join-token"), "run …", "run --config "+m.file())
-	if m.cmd == nil || m.cmd.ProcessState != nil {
-		m.launch()
-	}
-}
-
-func (l *runbookEnv) restore() {
-	l.m1.must("tenant", "add", "mistake")
-	r := l.chapterOn("Backup and restore", l.m1, l.m1.env())
-	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
-	await(l.t, "the tenant is gone", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
-}
-
-func (l *runbookEnv) lostQuorum() {
-	kill(l.t, l.m2)
-	kill(l.t, l.m3)
-	none := l.chapterOn("No leader", l.m1, l.m1.env())
-	none.expectContains(none.tryRun("fleetctl cluster check").stdout, "m2", "fail")
-	r := l.chapterOn("Lost quorum", l.m1, l.m1.env())
-	r.expectContains(r.mustRun("fleetctl cluster status --addr MEMBER:8440", "MEMBER", l.m1.ip), "log index", ", of term ")
-	r.mustRun("systemctl stop edgefleet-controlplane")
-	r.mustRun("cp -a /var/lib/edgefleet/controlplane /var/lib/edgefleet/controlplane.before")
-	r.mustRun("controlplane recover --config /etc/edgefleet/controlplane.yaml --peers m1=203.0.113.1:8441 --recovery-key recovery.key",
-		"203.0.113.1", l.m1.ip, "recovery.key", "recovery.key --yes")
-	r.mustRun("systemctl start edgefleet-controlplane")
-	awaitLeader(l.t, l.m1)
-	if err := os.RemoveAll(l.m2.data()); err != nil {
-		l.t.Fatal(err)
-	}
-	l.m1.must("tenant", "add", "after")
-	r.env = l.m1.env()
-	l.rejoin(r, "fleetctl cluster join-token && controlplane join …", l.m2)
-	l.awaitVoters(2)
-	r.mustRun("fleetctl cluster incarnation start --recovery-key recovery.key")
-}
-
-// kill sends SIGKILL to a member.
-func kill(t *testing.T, m *member) {
-	t.Helper()
-	if err := m.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	_ = m.cmd.Wait() // always fails after SIGKILL
-}
-
-func (l *runbookEnv) allMembersLost() {
-	kill(l.t, l.m1)
-	kill(l.t, l.m2)
-	if err := os.RemoveAll(l.m1.data()); err != nil {
-		l.t.Fatal(err)
-	}
-	l.checkOldKEKRequired()
-	r := l.chapterOn("Backup and restore", l.m1, nil)
-	r.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
-	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
-	await(l.t, "m1 leads", func() bool {
-		r.env = l.m1.env()
-		return strings.Contains(r.shell("fleetctl cluster status").stdout, "leader")
-	})
-	r.mustRun("fleetctl cluster incarnation list")
-	r.expectContains(r.mustRun("fleetctl node list"), "n1")
 }
 
 func (l *runbookEnv) consul() {

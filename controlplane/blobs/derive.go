@@ -185,7 +185,7 @@ func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) 
 			continue // nodes reject a host without origins, and no Consul instance is known yet
 		}
 		b.Format = max(b.Format, h.Spec.Format())
-		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, PlainHTTP: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
+		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, PlainHTTP: h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
 	}
 	return b, nil
 }

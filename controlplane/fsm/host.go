@@ -98,7 +98,7 @@ func (p *processor) hostObserve(b *command.HostObserve) (any, error) {
 		return nil, err
 	}
 	h.Observed = b.Observed
-	if h.Unproven() && hoststate.Proven(h.Observed) {
+	if h.Unproven() && hoststate.IsOwnershipProven(h.Observed) {
 		h.Desired.ClaimExpiresAt = time.Time{}
 		if err := p.evictRivals(h); err != nil {
 			return nil, err

@@ -7,15 +7,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Look folds what DNS says into o.
-func Look(o fleet.HostObserved, f fleet.DNSFinding, now time.Time, s Schedule) fleet.HostObserved {
-	// One that has had a certificate keeps what it proved as long as its visitors come: it is renewed with the records it has.
+// ApplyDNSCheck updates o with the result of a DNS check and schedules the next one.
+func ApplyDNSCheck(o fleet.HostObserved, f fleet.DNSFinding, now time.Time, s Schedule) fleet.HostObserved {
+	// A host with a verified certificate has already proven ownership, so it can renew with its existing records.
 	f.OwnershipProven = f.OwnershipProven || o.VerifiedGeneration > 0
-	o.Challenge = challenge(f)
-	own := f.Certificate
-	own.OK = o.Challenge != ""
-	o.Ownership = replace(o.Ownership, verdict(o.Ownership, own), now)
-	o.Routing = replace(o.Routing, verdict(o.Routing, f.Traffic), now)
+	o.Challenge = selectChallenge(f)
+	ownership := f.Certificate
+	ownership.OK = o.Challenge != ""
+	o.Ownership = updateCondition(o.Ownership, dnsCondition(o.Ownership, ownership), now)
+	o.Routing = updateCondition(o.Routing, dnsCondition(o.Routing, f.Traffic), now)
 	var next time.Time
 	for _, c := range []fleet.Condition{o.Ownership, o.Routing} {
 		if at := now.Add(s.DNS(now.Sub(c.Since))); c.State != fleet.ConditionTrue && (next.IsZero() || at.Before(next)) {
@@ -23,27 +23,28 @@ func Look(o fleet.HostObserved, f fleet.DNSFinding, now time.Time, s Schedule) f
 		}
 	}
 	if next.IsZero() {
-		next = now.Add(s.times(recheck))
+		next = now.Add(s.scaled(recheckInterval))
 	}
 	o.Ownership.NextCheck, o.Routing.NextCheck = next, next
 	return o
 }
 
-// Shake folds the outcome of a handshake through the edges into o.
-func Shake(o fleet.HostObserved, generation uint64, err error, now time.Time, s Schedule) fleet.HostObserved {
+// ApplyHandshake updates o with the result of a TLS handshake that verifies a certificate generation on the nodes.
+func ApplyHandshake(o fleet.HostObserved, generation uint64, err error, now time.Time, s Schedule) fleet.HostObserved {
 	if err == nil {
 		o.VerifiedGeneration = generation
 		return o
 	}
-	o.Certificate = replace(o.Certificate, fleet.Condition{
-		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, NextCheck: now.Add(s.times(redeploy)),
-		Message: fmt.Sprintf("every edge has the certificate, but a handshake does not show it: %v", err),
+	o.Certificate = updateCondition(o.Certificate, fleet.Condition{
+		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, NextCheck: now.Add(s.scaled(handshakeRetryInterval)),
+		Message: fmt.Sprintf("all nodes have the certificate, but the verification handshake failed: %v", err),
 	}, now)
 	return o
 }
 
-// challenge is what the records allow: DNS-01 needs no edge to be reached and so is preferred.
-func challenge(f fleet.DNSFinding) fleet.ChallengeType {
+// selectChallenge returns the challenge type that the records allow. DNS-01 is preferred because it needs no reachable
+// node.
+func selectChallenge(f fleet.DNSFinding) fleet.ChallengeType {
 	switch {
 	case f.Certificate.OK:
 		return fleet.ChallengeDNS01
@@ -53,8 +54,9 @@ func challenge(f fleet.DNSFinding) fleet.ChallengeType {
 	return ""
 }
 
-// verdict is waiting for a record that was never right, and false for one that was.
-func verdict(old fleet.Condition, v fleet.DNSVerdict) fleet.Condition {
+// dnsCondition converts a verdict to a condition. A wrong record is waiting if it was never correct, and false
+// otherwise.
+func dnsCondition(old fleet.Condition, v fleet.DNSVerdict) fleet.Condition {
 	if v.OK {
 		return fleet.Condition{State: fleet.ConditionTrue}
 	}

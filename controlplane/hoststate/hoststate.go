@@ -1,10 +1,10 @@
-// Package hoststate is the state machine of hosts, as data and one pure function: which phase may follow which (Edges),
-// when DNS is looked at (Schedule), what every reason code asks for (Messages), and Decide, which turns what is known
-// of a host into what should stand in the state about it and what is to be done.
+// Package hoststate implements the lifecycle state machine of a protected host. [Transitions] lists the allowed phase
+// changes, [Schedule] sets the DNS check intervals, and [Messages] documents the reason codes. [Decide] computes a
+// host's observed state and next actions.
 //
-// It looks nothing up, has no clock and stores nothing: the leader's host loop gathers the Facts, does what a Plan says
-// and commits the outcome. When DNS, the CA or the edges are away, the loop tells so in the facts, and what is decided
-// here is to keep what works and to wait with a reason.
+// The package is pure: it has no clock, I/O or storage. The leader's host loop gathers the [Facts], executes the [Plan]
+// and commits the result. If DNS, the CA or the nodes are unavailable, Decide keeps the working configuration and waits
+// with a reason.
 package hoststate
 
 import (
@@ -14,30 +14,33 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Facts are what is known of one host at one moment.
+// Facts is the input to Decide for one host.
 type Facts struct {
 	Host fleet.Host
-	// Order is the order under way, Cert the certificate; nil if there is none.
+	// Order is the current order and Cert is the current certificate. Either may be nil.
 	Order *fleet.Order
 	Cert  *fleet.Certificate
-	// Attempting: the order is being worked on now. Challenged: an answer to the CA's challenge is published.
+	// Attempting reports that an attempt of the order is in progress. Challenged reports that its challenge response is
+	// published.
 	Attempting, Challenged bool
-	// Rekey is set when the certificate needs a new private key, however long it lasts.
+	// Rekey reports that the certificate needs a new private key regardless of its expiry.
 	Rekey bool
-	// Edges is how the certificate is deployed; nil if that does not matter now.
+	// Edges is the certificate's deployment progress, or nil if it is not needed.
 	Edges *Deployment
 	Now   time.Time
 }
 
-// Plan is what has to be done for a host now.
+// Plan lists the actions that are due for a host.
 type Plan struct {
-	// DNS: look at the records. Order: start one. Issue: attempt the order. Handshake: verify through the edges.
+	// DNS checks the records, Order creates an order, Issue attempts it, and Handshake verifies the certificate on the
+	// nodes.
 	DNS, Order, Issue, Handshake bool
-	// Wake is when something will be due, zero if nothing.
+	// Wake is when the next action is due, or zero if none is scheduled.
 	Wake time.Time
 }
 
-func (p *Plan) at(when, now time.Time) (due bool) {
+// isDue reports whether when has been reached. If not, it moves Wake forward to when at the latest.
+func (p *Plan) isDue(when, now time.Time) (due bool) {
 	if !when.After(now) {
 		return true
 	}
@@ -47,54 +50,54 @@ func (p *Plan) at(when, now time.Time) (due bool) {
 	return false
 }
 
-// Decide returns what should stand in the state about a host, and what is to be done. Results of DNS checks and
-// handshakes are in the observed part already (see Look and Shake).
+// Decide returns a host's new observed state and the actions that are due. The results of DNS checks and handshakes
+// must already be applied with ApplyDNSCheck and ApplyHandshake.
 func Decide(f Facts, s Schedule) (fleet.HostObserved, Plan) {
 	o := f.Host.Observed
 	var p Plan
-	p.DNS = p.at(o.Routing.NextCheck, f.Now)
-	if !ordered(f) && o.Ownership.State == fleet.ConditionFalse {
-		o.Ownership.State = fleet.ConditionWaiting // what is missing is needed for orders only
+	p.DNS = p.isDue(o.Routing.NextCheck, f.Now)
+	if !usesACME(f) && o.Ownership.State == fleet.ConditionFalse {
+		o.Ownership.State = fleet.ConditionWaiting // the missing record is needed only for orders
 	}
-	if to := target(f, o, s); !ordered(f) && shortcut(o.Phase, to) {
+	if to := targetPhase(f, o, s); !usesACME(f) && isUnmanagedTransition(o.Phase, to) {
 		o.Phase = to
 	} else {
-		o.Phase = step(o.Phase, to)
+		o.Phase = nextPhase(o.Phase, to)
 	}
 	detached := o.Phase == fleet.PhaseDetached
-	p.wakeFor(f)
-	renew := ordered(f) && f.Cert != nil && f.Order == nil && (f.Rekey || p.at(f.Cert.RenewAt(), f.Now))
-	p.Order = ordered(f) && f.Order == nil && o.Challenge != "" && (f.Cert == nil || renew) && !detached
-	p.Issue = ordered(f) && f.Order != nil && p.at(f.Order.NextAttempt, f.Now) && !detached
+	p.scheduleExpiryNotice(f)
+	renew := usesACME(f) && f.Cert != nil && f.Order == nil && (f.Rekey || p.isDue(f.Cert.RenewAt(), f.Now))
+	p.Order = usesACME(f) && f.Order == nil && o.Challenge != "" && (f.Cert == nil || renew) && !detached
+	p.Issue = usesACME(f) && f.Order != nil && p.isDue(f.Order.NextAttempt, f.Now) && !detached
 	verified := f.Cert != nil && o.VerifiedGeneration == f.Cert.Generation
 	switch {
-	case f.Cert == nil && (!bare(f) || Plain(o) || !Proven(o)) || verified:
+	case f.Cert == nil && (!isPlainHTTP(f) || ServesPlainHTTP(o) || !IsOwnershipProven(o)) || verified:
 	case !f.Edges.Complete():
-		// Edges' reports wake the loop; this is for a bundle that this member derives a moment after the head it follows.
-		p.at(f.Now.Add(s.times(redeploy)), f.Now)
+		// Node reports wake the loop. This timer covers a bundle that this member derives shortly after the manifest.
+		p.isDue(f.Now.Add(s.scaled(handshakeRetryInterval)), f.Now)
 	case f.Cert == nil:
 	default:
-		// A time tells a handshake that failed, and waits for its next one, from a certificate that just arrived.
-		p.Handshake = !failedHandshake(o.Certificate) || p.at(o.Certificate.NextCheck, f.Now)
+		// A failed handshake waits for its retry time. A new certificate is verified immediately.
+		p.Handshake = !isHandshakeFailure(o.Certificate) || p.isDue(o.Certificate.NextCheck, f.Now)
 	}
 	if o.Phase == fleet.PhaseMoved {
-		p.at(o.Routing.Since.Add(s.times(patience)), f.Now)
+		p.isDue(o.Routing.Since.Add(s.scaled(dnsTimeout)), f.Now)
 	}
-	if o.Phase != target(f, o, s) {
-		p.Wake = f.Now // the next step of a path of several
+	if o.Phase != targetPhase(f, o, s) {
+		p.Wake = f.Now // more transitions are needed to reach the target
 	}
-	o.Certificate = replace(o.Certificate, certificate(f, verified), f.Now)
+	o.Certificate = updateCondition(o.Certificate, certificateCondition(f, verified), f.Now)
 	o.Status = RollUp(o, f.Now, s)
 	return o, p
 }
 
-// target is the phase that the facts speak of.
-func target(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
+// targetPhase returns the phase that the facts imply.
+func targetPhase(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
 	switch verified := f.Cert != nil && o.VerifiedGeneration > 0; {
-	case bare(f) && Proven(o):
-		return plainTarget(f, o, s)
-	case verified && away(o.Routing):
-		if o.Phase == fleet.PhaseDetached || f.Now.Sub(o.Routing.Since) >= s.times(patience) {
+	case isPlainHTTP(f) && IsOwnershipProven(o):
+		return plainTargetPhase(f, o, s)
+	case verified && isMoved(o.Routing):
+		if o.Phase == fleet.PhaseDetached || f.Now.Sub(o.Routing.Since) >= s.scaled(dnsTimeout) {
 			return fleet.PhaseDetached
 		}
 		return fleet.PhaseMoved
@@ -108,7 +111,7 @@ func target(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
 		return fleet.PhaseClaimed
 	case o.Challenge == "":
 		return fleet.PhasePendingDNS
-	case f.Order == nil || preflight(f.Order.Problem):
+	case f.Order == nil || isPreflightProblem(f.Order.Problem):
 		return fleet.PhasePreflight
 	case f.Attempting && f.Challenged:
 		return fleet.PhaseValidating
@@ -118,13 +121,13 @@ func target(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
 	return fleet.PhaseOrdering
 }
 
-// away: the record was right once, and leads elsewhere now. What another CDN hides or a name server does not answer is
-// not known to be elsewhere.
-func away(routing fleet.Condition) bool {
+// isMoved reports whether a previously correct record now points elsewhere. A proxied record or a failed lookup is
+// inconclusive.
+func isMoved(routing fleet.Condition) bool {
 	return routing.State == fleet.ConditionFalse && (routing.Reason == fleet.ReasonDNSMissing || routing.Reason == fleet.ReasonDNSWrongTarget)
 }
 
-// RollUp says a host's state in one word. It follows from the phase and the conditions, and from how long they stand.
+// RollUp derives a host's summary status from its phase, its conditions and their age.
 func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 	c := o.Certificate
 	bad := c.State == fleet.ConditionFalse
@@ -132,10 +135,11 @@ func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 	case o.Phase == fleet.PhaseDetached:
 		return fleet.StatusSuspended
 	case bad && (c.Reason == fleet.ReasonRenewalBlocked || c.Reason == fleet.ReasonUploadNeeded || c.Reason == fleet.ReasonCARejectedName || c.Reason == fleet.ReasonCAAForbidden),
-		c.State == fleet.ConditionWaiting && o.Phase == fleet.PhasePendingDNS && o.Ownership.State == fleet.ConditionWaiting && now.Sub(o.Ownership.Since) > s.times(patience):
+		c.State == fleet.ConditionWaiting && o.Phase == fleet.PhasePendingDNS && o.Ownership.State == fleet.ConditionWaiting && now.Sub(o.Ownership.Since) > s.scaled(dnsTimeout):
 		return fleet.StatusFailed
 	case bad, c.Reason == fleet.ReasonRenewalBlocked, c.Reason == fleet.ReasonUploadNeeded && o.VerifiedGeneration > 0, o.Ownership.State == fleet.ConditionFalse, o.Routing.State == fleet.ConditionFalse,
-		o.Phase == fleet.PhaseRenewing && failedHandshake(c) && now.Sub(c.Since) >= s.times(time.Minute): // visitors may see what the handshake saw
+		// clients may be getting the same handshake failure
+		o.Phase == fleet.PhaseRenewing && isHandshakeFailure(c) && now.Sub(c.Since) >= s.scaled(time.Minute):
 		return fleet.StatusAttention
 	case (o.Phase == fleet.PhaseActive || o.Phase == fleet.PhaseRenewing) && o.Routing.State == fleet.ConditionTrue:
 		return fleet.StatusActive
@@ -143,20 +147,21 @@ func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 	return fleet.StatusPending
 }
 
-// Equal compares what is stored with what should be.
+// Equal reports whether two observed states are equal.
 func Equal(a, b fleet.HostObserved) bool {
 	return a.Phase == b.Phase && a.Status == b.Status && a.Challenge == b.Challenge && a.VerifiedGeneration == b.VerifiedGeneration &&
-		equal(a.Ownership, b.Ownership) && equal(a.Certificate, b.Certificate) && equal(a.Routing, b.Routing)
+		equalConditions(a.Ownership, b.Ownership) && equalConditions(a.Certificate, b.Certificate) && equalConditions(a.Routing, b.Routing)
 }
 
-func equal(a, b fleet.Condition) bool {
+func equalConditions(a, b fleet.Condition) bool {
 	return a.State == b.State && a.Reason == b.Reason && a.Message == b.Message && a.Action == b.Action && a.Since.Equal(b.Since) && a.NextCheck.Equal(b.NextCheck)
 }
 
-// replace keeps Since while what the condition says stays the same, and fills in what the table of messages wants.
-func replace(old, c fleet.Condition, now time.Time) fleet.Condition {
-	if m, ok := Lookup(c.Reason); ok && c.Action == "" && m.Who != fleet.ResponsibleNone {
-		c.Action = m.Wanted
+// updateCondition returns c as the successor of old. It preserves Since if the state and reason are unchanged, and
+// fills in the default action for the reason code.
+func updateCondition(old, c fleet.Condition, now time.Time) fleet.Condition {
+	if m, ok := Lookup(c.Reason); ok && c.Action == "" && m.Responsible != fleet.ResponsibleNone {
+		c.Action = m.Action
 	}
 	c.Since = now
 	same := old.State == c.State && old.Reason == c.Reason
@@ -166,8 +171,8 @@ func replace(old, c fleet.Condition, now time.Time) fleet.Condition {
 	return c
 }
 
-func moment(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-func expired(c *fleet.Certificate) string {
-	return fmt.Sprintf("the certificate expired at %s", moment(c.NotAfter))
+func expiredMessage(c *fleet.Certificate) string {
+	return fmt.Sprintf("the certificate expired at %s", formatTime(c.NotAfter))
 }

@@ -12,7 +12,7 @@ import (
 
 var t0 = time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC)
 
-// claimed is a host as it is when it was just added.
+// claimed returns a newly added host.
 func claimed() fleet.Host {
 	c := fleet.Condition{State: fleet.ConditionUnknown, Since: t0, NextCheck: t0}
 	return fleet.Host{Name: "api.example.com", Tenant: "acme", Observed: fleet.HostObserved{
@@ -21,7 +21,7 @@ func claimed() fleet.Host {
 }
 
 var (
-	right    = fleet.DNSVerdict{OK: true}
+	correct  = fleet.DNSVerdict{OK: true}
 	servfail = fleet.DNSVerdict{Reason: fleet.ReasonDNSServfail, Message: "SERVFAIL"}
 	missing  = fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "no CNAME", Action: "set it"}
 )
@@ -29,49 +29,49 @@ var (
 var (
 	deployed = &hoststate.Deployment{Published: true, Edges: 1}
 	lagging  = &hoststate.Deployment{Published: true, Edges: 2, Laggards: []string{"n1"}}
-	usual    = hoststate.Schedule{Scale: 1}
+	schedule = hoststate.Schedule{Scale: 1}
 )
 
-func look(o fleet.HostObserved, f fleet.DNSFinding, now time.Time) fleet.HostObserved {
-	return hoststate.Look(o, f, now, usual)
+func checkDNS(o fleet.HostObserved, f fleet.DNSFinding, now time.Time) fleet.HostObserved {
+	return hoststate.ApplyDNSCheck(o, f, now, schedule)
 }
 
-// decide is the plan for one host: what stands in the state then, and the names of what is done.
+// decide runs Decide to a fixed point. It returns the observed state, the names of the due actions and the wake time.
 func decide(f hoststate.Facts) (fleet.HostObserved, []string, time.Time) {
-	o, p := hoststate.Decide(f, usual)
-	for range hoststate.Edges { // a host that begins in the wrong phase gets to the right one step by step
+	o, p := hoststate.Decide(f, schedule)
+	for range hoststate.Transitions { // the host needs several transitions to reach its target phase
 		if hoststate.Equal(o, f.Host.Observed) {
 			break
 		}
 		f.Host.Observed = o
-		o, p = hoststate.Decide(f, usual)
+		o, p = hoststate.Decide(f, schedule)
 	}
-	var do []string
+	var actions []string
 	for _, x := range []struct {
 		name string
 		due  bool
 	}{{"dns", p.DNS}, {"order", p.Order}, {"issue", p.Issue}, {"handshake", p.Handshake}} {
 		if x.due {
-			do = append(do, x.name)
+			actions = append(actions, x.name)
 		}
 	}
-	return o, do, p.Wake
+	return o, actions, p.Wake
 }
 
 func finding(certificate, traffic fleet.DNSVerdict) fleet.DNSFinding {
 	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, OwnershipProven: traffic.OK}
 }
 
-// seen is a host whose records were looked at.
-func seen(certificate, traffic fleet.DNSVerdict) fleet.Host {
+// checked returns a host after one DNS check.
+func checked(certificate, traffic fleet.DNSVerdict) fleet.Host {
 	h := claimed()
-	h.Observed = look(h.Observed, finding(certificate, traffic), t0)
+	h.Observed = checkDNS(h.Observed, finding(certificate, traffic), t0)
 	return h
 }
 
-// serving is a host with a verified certificate of generation 1.
+// serving returns a host with a verified certificate of generation 1.
 func serving(certificate, traffic fleet.DNSVerdict) fleet.Host {
-	h := seen(certificate, traffic)
+	h := checked(certificate, traffic)
 	h.Observed.VerifiedGeneration = 1
 	return h
 }
@@ -86,80 +86,80 @@ func cert(generation uint64) *fleet.Certificate {
 
 func TestDecide(t *testing.T) {
 	renewal := cert(1).RenewAt()
-	failedHandshake := seen(right, right)
+	failedHandshake := checked(correct, correct)
 	failedHandshake.Observed.Certificate = fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: "handshake: no", Since: t0, NextCheck: t0.Add(5 * time.Second)}
-	broken := serving(right, right)
-	broken.Observed = look(broken.Observed, finding(missing, missing), t0.Add(time.Hour))
-	silent := serving(right, right)
-	silent.Observed = look(silent.Observed, finding(servfail, servfail), t0.Add(time.Hour))
+	broken := serving(correct, correct)
+	broken.Observed = checkDNS(broken.Observed, finding(missing, missing), t0.Add(time.Hour))
+	unresolvable := serving(correct, correct)
+	unresolvable.Observed = checkDNS(unresolvable.Observed, finding(servfail, servfail), t0.Add(time.Hour))
 	for _, tc := range []struct {
-		name   string
-		facts  hoststate.Facts
-		phase  fleet.HostPhase
-		status fleet.HostStatus
-		cert   fleet.ConditionState
-		reason string
-		do     []string
+		name    string
+		facts   hoststate.Facts
+		phase   fleet.HostPhase
+		status  fleet.HostStatus
+		cert    fleet.ConditionState
+		reason  string
+		actions []string
 	}{
-		{"a new host is looked at", hoststate.Facts{Host: claimed()}, fleet.PhaseClaimed, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"dns"}},
-		{"without records it waits", hoststate.Facts{Host: seen(missing, missing)}, fleet.PhasePendingDNS, fleet.StatusPending, fleet.ConditionWaiting, "", nil},
-		{"for a week", hoststate.Facts{Host: seen(missing, missing), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhasePendingDNS, fleet.StatusFailed, fleet.ConditionWaiting, "", []string{"dns"}},
-		{"the certificate record is enough to order", hoststate.Facts{Host: seen(right, missing)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
-		{"so is traffic", hoststate.Facts{Host: seen(missing, right)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
-		{"an order that is due is worked on", hoststate.Facts{Host: seen(right, right), Order: order(0, "", t0)}, fleet.PhaseOrdering, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
-		{"a failed one waits and says why", hoststate.Facts{Host: seen(right, right), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, nil},
-		{"until its time", hoststate.Facts{Host: seen(right, right), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute)), Now: t0.Add(time.Minute)}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, []string{"issue"}},
-		{"a refused name is failed", hoststate.Facts{Host: seen(right, right), Order: order(1, "CA_REJECTED_NAME: policy", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCARejectedName, nil},
-		{"a certificate goes to the edges", hoststate.Facts{Host: seen(right, right), Cert: cert(1)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"all of them", hoststate.Facts{Host: seen(right, right), Cert: cert(1), Edges: lagging}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"and is verified", hoststate.Facts{Host: seen(right, right), Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
-		{"a failed handshake waits", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"and is tried again", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed, Now: t0.Add(5 * time.Second)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
-		{"a verified host is active", hoststate.Facts{Host: serving(right, right), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", nil},
-		{"its traffic may still have to move", hoststate.Facts{Host: serving(right, missing), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusPending, fleet.ConditionTrue, "", nil},
-		{"records that were right and went away need attention", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(time.Hour)}, fleet.PhaseMoved, fleet.StatusAttention, fleet.ConditionTrue, "", nil},
-		{"at a third of its life it is renewed", hoststate.Facts{Host: serving(right, right), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns", "order"}},
-		{"not while an order is under way", hoststate.Facts{Host: serving(right, right), Cert: cert(1), Order: order(0, "", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns"}},
-		{"a failed renewal keeps it active with attention", hoststate.Facts{Host: serving(right, right), Cert: cert(1), Order: order(1, "CA_REJECTED: no", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"without records it cannot be renewed", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"and fails when it ends", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: cert(1).NotAfter}, fleet.PhaseActive, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"a new generation is deployed while the old one serves", hoststate.Facts{Host: serving(right, right), Cert: cert(2), Edges: lagging}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"DNS that led elsewhere for a week detaches it", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionTrue, "", []string{"dns"}},
-		{"a detached host is not renewed", hoststate.Facts{Host: broken, Cert: cert(1), Now: renewal}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"a name server that does not answer moves nothing", hoststate.Facts{Host: silent, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionTrue, "", []string{"dns"}},
-		{"what CAA forbids is preflight", hoststate.Facts{Host: seen(right, right), Order: order(0, hoststate.Problem(fleet.ReasonCAAForbidden, "example.com allows only digicert.com", "add it"), t0.Add(time.Minute))}, fleet.PhasePreflight, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCAAForbidden, nil},
-		{"an answered challenge is validation", hoststate.Facts{Host: seen(right, right), Order: order(0, "", t0), Attempting: true, Challenged: true}, fleet.PhaseValidating, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
+		{"new host checks DNS", hoststate.Facts{Host: claimed()}, fleet.PhaseClaimed, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"dns"}},
+		{"waits without records", hoststate.Facts{Host: checked(missing, missing)}, fleet.PhasePendingDNS, fleet.StatusPending, fleet.ConditionWaiting, "", nil},
+		{"fails after a week without records", hoststate.Facts{Host: checked(missing, missing), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhasePendingDNS, fleet.StatusFailed, fleet.ConditionWaiting, "", []string{"dns"}},
+		{"orders with the certificate record", hoststate.Facts{Host: checked(correct, missing)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
+		{"orders with the traffic record", hoststate.Facts{Host: checked(missing, correct)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
+		{"attempts a due order", hoststate.Facts{Host: checked(correct, correct), Order: order(0, "", t0)}, fleet.PhaseOrdering, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
+		{"failed order waits", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, nil},
+		{"failed order is retried", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute)), Now: t0.Add(time.Minute)}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, []string{"issue"}},
+		{"rejected name fails", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED_NAME: policy", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCARejectedName, nil},
+		{"deploys a new certificate", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
+		{"waits for lagging nodes", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: lagging}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
+		{"verifies a deployed certificate", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
+		{"failed handshake waits", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
+		{"failed handshake is retried", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed, Now: t0.Add(5 * time.Second)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
+		{"verified host is active", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", nil},
+		{"pending without the traffic record", hoststate.Facts{Host: serving(correct, missing), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusPending, fleet.ConditionTrue, "", nil},
+		{"removed records need attention", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(time.Hour)}, fleet.PhaseMoved, fleet.StatusAttention, fleet.ConditionTrue, "", nil},
+		{"renews with a third of the lifetime left", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns", "order"}},
+		{"no second order during a renewal", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Order: order(0, "", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns"}},
+		{"failed renewal needs attention", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Order: order(1, "CA_REJECTED: no", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
+		{"renewal is blocked without records", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
+		{"blocked renewal fails at expiry", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: cert(1).NotAfter}, fleet.PhaseActive, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonRenewalBlocked, []string{"dns"}},
+		{"stays active while deploying a renewal", hoststate.Facts{Host: serving(correct, correct), Cert: cert(2), Edges: lagging}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
+		{"detaches a week after moving", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionTrue, "", []string{"dns"}},
+		{"detached host is not renewed", hoststate.Facts{Host: broken, Cert: cert(1), Now: renewal}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
+		{"SERVFAIL does not detach", hoststate.Facts{Host: unresolvable, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionTrue, "", []string{"dns"}},
+		{"CAA failure stays in preflight", hoststate.Facts{Host: checked(correct, correct), Order: order(0, hoststate.Problem(fleet.ReasonCAAForbidden, "example.com allows only digicert.com", "add it"), t0.Add(time.Minute))}, fleet.PhasePreflight, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCAAForbidden, nil},
+		{"published challenge is validating", hoststate.Facts{Host: checked(correct, correct), Order: order(0, "", t0), Attempting: true, Challenged: true}, fleet.PhaseValidating, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.facts.Now.IsZero() {
 				tc.facts.Now = t0
 			}
-			o, do, wake := decide(tc.facts)
+			o, actions, wake := decide(tc.facts)
 			if o.Phase != tc.phase || o.Status != tc.status || o.Certificate.State != tc.cert || o.Certificate.Reason != tc.reason {
-				t.Errorf("phase %s, status %s, certificate %+v", o.Phase, o.Status, o.Certificate)
+				t.Errorf("got phase %s, status %s, certificate %+v", o.Phase, o.Status, o.Certificate)
 			}
-			if d := cmp.Diff(tc.do, do); d != "" {
+			if d := cmp.Diff(tc.actions, actions); d != "" {
 				t.Error(d)
 			}
 			if !wake.IsZero() && !wake.After(tc.facts.Now) {
-				t.Errorf("wakes at %s, which is not later than %s", wake, tc.facts.Now)
+				t.Errorf("got wake time %s, want after %s", wake, tc.facts.Now)
 			}
-			if len(do) == 0 && wake.IsZero() {
-				t.Error("nothing to do and nothing to wait for")
+			if len(actions) == 0 && wake.IsZero() {
+				t.Error("got no action and no wake time")
 			}
 			tc.facts.Host.Observed = o
 			if again, _, _ := decide(tc.facts); !cmp.Equal(o, again) {
-				t.Errorf("deciding again changes it: %s", cmp.Diff(o, again))
+				t.Errorf("Decide is not idempotent: %s", cmp.Diff(o, again))
 			}
 		})
 	}
 }
 
-func TestDNSIsPolledLessAndLessOften(t *testing.T) {
+func TestApplyDNSCheck_BacksOff(t *testing.T) {
 	h, now := claimed(), t0
 	counts := map[string]int{}
 	for now.Before(t0.Add(9 * 24 * time.Hour)) {
-		h.Observed = look(h.Observed, finding(missing, missing), now)
+		h.Observed = checkDNS(h.Observed, finding(missing, missing), now)
 		switch age := now.Sub(t0); {
 		case age < 30*time.Second:
 			counts["30s"]++
@@ -182,16 +182,16 @@ func TestDNSIsPolledLessAndLessOften(t *testing.T) {
 	if d := cmp.Diff(want, counts); d != "" {
 		t.Error(d)
 	}
-	h.Observed = look(h.Observed, finding(right, right), now)
+	h.Observed = checkDNS(h.Observed, finding(correct, correct), now)
 	if o := h.Observed; o.Ownership.State != fleet.ConditionTrue || !o.Ownership.Since.Equal(now) || !o.Routing.NextCheck.Equal(now.Add(time.Hour)) || o.Ownership.Message != "" {
-		t.Errorf("once right: %+v", o.Ownership)
+		t.Errorf("with correct records: got %+v", o.Ownership)
 	}
-	h.Observed = look(h.Observed, finding(missing, right), now.Add(time.Hour))
+	h.Observed = checkDNS(h.Observed, finding(missing, correct), now.Add(time.Hour))
 	if o := h.Observed; o.Challenge != fleet.ChallengeHTTP01 || o.Ownership.State != fleet.ConditionTrue {
-		t.Errorf("without the certificate record, traffic proves control: %+v", o)
+		t.Errorf("with only the traffic record: got %+v, want ownership and HTTP-01", o)
 	}
-	h.Observed = look(h.Observed, finding(missing, missing), now.Add(2*time.Hour))
+	h.Observed = checkDNS(h.Observed, finding(missing, missing), now.Add(2*time.Hour))
 	if o := h.Observed; o.Routing.State != fleet.ConditionFalse || !o.Routing.NextCheck.Equal(now.Add(2*time.Hour+time.Second)) {
-		t.Errorf("gone again: %+v", o.Routing)
+		t.Errorf("after the records were removed: got %+v", o.Routing)
 	}
 }

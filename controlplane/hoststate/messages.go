@@ -7,127 +7,141 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Message says what a reason code means to people. A condition's own message and action name the records at hand; where
-// it has no action, Wanted is it.
+// Message documents a reason code. A condition's message and action name the specific records. If it has no action,
+// Action is the default.
 type Message struct {
 	Code string
-	// Seen is what is the case, Wanted what has to be done, by Who.
-	Seen, Wanted string
-	Who          fleet.Responsible
-	// Next is when it is looked at again.
-	Next string
-	// Example is what fleetctl prints.
+	// Description explains the situation. Action is the fix, to be made by Responsible.
+	Description, Action string
+	Responsible         fleet.Responsible
+	// NextCheck describes when the condition is checked again.
+	NextCheck string
+	// Example is sample output of fleetctl.
 	Example string
-	// Preflight: found before the CA is asked, so that it costs nothing there.
+	// Preflight marks problems that are detected before contacting the CA and so consume none of its rate limits.
 	Preflight bool
 }
 
 const (
-	ladder  = "every second for 30 s, every 5 s to 2 min, every 15 s to 10 min, every minute to 1 h, every 5 min to a day, hourly to 7 days, then daily"
-	refused = "after 1 min, 10 min, 100 min, then daily"
-	outage  = "within minutes, spread at random"
+	nextCheckDNS = "every second for 30 s, then every 5 s until 2 min, every 15 s until 10 min, every minute until 1 h, " +
+		"every 5 min until 1 day, hourly until 7 days, then daily"
+	nextCheckRejected = "after 1 min, 10 min, 100 min, then daily"
+	nextCheckOutage   = "within minutes, with jitter"
 )
 
-// Messages has every reason code of a host.
+// Messages lists all reason codes of a host.
 var Messages = []Message{
 	{
-		Code: fleet.ReasonDNSMissing, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "The record that you were asked to set does not exist.", Wanted: "set the record that `fleetctl host show` prints at your DNS provider",
+		Code: fleet.ReasonDNSMissing, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "The required DNS record does not exist.", Action: "create the record shown by `fleetctl host show` at your DNS provider",
 		Example: "DNS_MISSING: _acme-challenge.api.example.com has no CNAME. Set _acme-challenge.api.example.com CNAME habc.dcv.edge.example.net.",
 	},
 	{
-		Code: fleet.ReasonDNSWrongTarget, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "The record exists and leads somewhere else.", Wanted: "change the record to the value that `fleetctl host show` prints",
+		Code: fleet.ReasonDNSWrongTarget, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "The record exists but points to another target.", Action: "change the record to the value shown by `fleetctl host show`",
 		Example: "DNS_WRONG_TARGET: api.example.com is a CNAME to old.cdn.example. Set api.example.com CNAME habc.edge.example.net.",
 	},
 	{
-		Code: fleet.ReasonDNSPartial, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "Some of your name servers or addresses have the right record, and others do not.", Wanted: "wait until every name server has the change, and remove the addresses that are not the edge's",
-		Example: "DNS_PARTIAL: ns2.example.com (192.0.2.54) does not have the record _acme-challenge.api.example.com that ns1.example.com has. See that every name server of example.com has the same zone.",
+		Code: fleet.ReasonDNSPartial, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "Only some of your name servers or addresses have the correct record.", Action: "wait for the change to reach all name servers, and remove any addresses that do not belong to the edge",
+		Example: "DNS_PARTIAL: ns2.example.com (192.0.2.54) does not have the record _acme-challenge.api.example.com " +
+			"that ns1.example.com has. Make sure that all name servers of example.com serve the same zone.",
 	},
 	{
-		Code: fleet.ReasonDNSConflictAAAA, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "The IPv4 addresses are the edge's, and the IPv6 address is not: part of your visitors, and the certificate authority, go elsewhere.", Wanted: "remove the AAAA record",
+		Code: fleet.ReasonDNSConflictAAAA, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "The IPv4 addresses point to the edge but the IPv6 address does not, so some clients and the CA reach another server.", Action: "remove the AAAA record",
 		Example: "DNS_CONFLICT_AAAA: api.example.com has the edge's IPv4 addresses, but its AAAA record 2001:db8::bad is not the edge's. Remove api.example.com AAAA 2001:db8::bad.",
 	},
 	{
-		Code: fleet.ReasonDNSProxied, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "Another CDN answers for the name, so that it cannot be seen whether it leads to the edge.", Wanted: "switch the proxy of this record off at that provider (DNS only)",
-		Example: "DNS_PROXIED: api.example.com has the addresses 104.16.1.1 of Cloudflare. Switch the proxy of api.example.com off (DNS only), and set api.example.com CNAME habc.edge.example.net.",
+		Code: fleet.ReasonDNSProxied, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "Another CDN proxies the name, which hides whether it points to the edge.", Action: "disable proxying for this record at that provider (DNS only)",
+		Example: "DNS_PROXIED: api.example.com resolves to 104.16.1.1, which belongs to Cloudflare. Disable proxying " +
+			"for api.example.com (DNS only), and set api.example.com CNAME habc.edge.example.net.",
 	},
 	{
-		Code: fleet.ReasonDNSServfail, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "The name servers of the domain do not answer, or answer with an error.", Wanted: "check the name servers of the domain",
+		Code: fleet.ReasonDNSServfail, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "The domain's name servers do not respond, or return an error.", Action: "check the domain's name servers",
 		Example: "DNS_SERVFAIL: api.example.com cannot be looked up: SERVFAIL for api.example.com CNAME. Check the name servers of the domain of api.example.com.",
 	},
 	{
-		Code: fleet.ReasonDNSSECBogus, Who: fleet.ResponsibleCustomer, Next: ladder, Preflight: true,
-		Seen: "The domain is signed, and its signatures do not verify: validating resolvers, the certificate authority's too, refuse it.", Wanted: "repair DNSSEC: the DS record at the registrar has to fit the keys of the zone, and signatures must not have expired",
-		Example: "DNSSEC_BOGUS: api.example.com does not validate: resolvers answer only with checking disabled. Repair DNSSEC of its zone: the DS record at the registrar has to fit the zone's keys, or remove the DS record.",
+		Code: fleet.ReasonDNSSECBogus, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckDNS, Preflight: true,
+		Description: "The domain's DNSSEC signatures are invalid, so validating resolvers, including the CA's, reject it.", Action: "fix DNSSEC: the DS record at the registrar must match the zone's keys, and the signatures must not be expired",
+		Example: "DNSSEC_BOGUS: api.example.com does not validate: resolvers answer only with checking disabled. Fix " +
+			"DNSSEC for its zone: the DS record at the registrar must match the zone's keys, or remove the DS record.",
 	},
 	{
-		Code: fleet.ReasonCAAForbidden, Who: fleet.ResponsibleCustomer, Next: "as for DNS, not more often than every 5 s", Preflight: true,
-		Seen: "CAA records of the domain do not allow the certificate authority.", Wanted: "allow the certificate authority in the CAA records of the domain",
+		Code: fleet.ReasonCAAForbidden, Responsible: fleet.ResponsibleCustomer, NextCheck: "on the DNS schedule, at most every 5 s", Preflight: true,
+		Description: "The domain's CAA records do not allow the CA.", Action: "allow the CA in the domain's CAA records",
 		Example: "CAA_FORBIDDEN: example.com allows only digicert.com. Add example.com CAA 0 issue \"letsencrypt.org\".",
 	},
 	{
-		Code: fleet.ReasonCAALookupFailed, Who: fleet.ResponsibleCustomer, Next: "as for DNS, not more often than every 5 s", Preflight: true,
-		Seen: "The CAA records of the domain cannot be looked up; the certificate authority refuses then.", Wanted: "see that the name servers of the domain answer questions for CAA, with an empty answer if there is none",
-		Example: "CAA_LOOKUP_FAILED: the CAA records of api.example.com cannot be looked up: SERVFAIL for api.example.com CAA. See that its name servers answer questions for CAA, with an empty answer if there is none.",
+		Code: fleet.ReasonCAALookupFailed, Responsible: fleet.ResponsibleCustomer, NextCheck: "on the DNS schedule, at most every 5 s", Preflight: true,
+		Description: "The lookup of the domain's CAA records fails, so the CA would reject the order.", Action: "make sure that the domain's name servers answer CAA queries, with an empty answer if there are no records",
+		Example: "CAA_LOOKUP_FAILED: the CAA records of api.example.com cannot be looked up: SERVFAIL for " +
+			"api.example.com CAA. Make sure that its name servers answer CAA queries, with an empty answer if " +
+			"there are no records.",
 	},
 	{
-		Code: fleet.ReasonHTTPUnreachable, Who: fleet.ResponsibleOperator, Next: "as for DNS, not more often than every 5 s", Preflight: true,
-		Seen: "Port 80 of an edge that DNS answers with cannot be reached, where the certificate authority looks for HTTP-01, and port 443, where it looks for TLS-ALPN-01, is no way around it.", Wanted: "open the port of the edge, or have the customer set the certificate record, which needs none",
-		Example: "HTTP_UNREACHABLE: port 80 of the edge 192.0.2.1 does not answer: connection refused. Open it, or set _acme-challenge.api.example.com CNAME habc.dcv.edge.example.net.",
+		Code: fleet.ReasonHTTPUnreachable, Responsible: fleet.ResponsibleOperator, NextCheck: "on the DNS schedule, at most every 5 s", Preflight: true,
+		Description: "Port 80 of a node in DNS is unreachable, which prevents HTTP-01 validation, and TLS-ALPN-01 on port " +
+			"443 is not available as a fallback.", Action: "open the port on the node, or have the customer create the certificate record, which needs no open port",
+		Example: "HTTP_UNREACHABLE: port 80 of node 192.0.2.1 is unreachable: connection refused. Open it, or set " +
+			"_acme-challenge.api.example.com CNAME habc.dcv.edge.example.net.",
 	},
 	{
-		Code: fleet.ReasonClaimedElsewhere, Who: fleet.ResponsibleCustomer, Next: "never: the request is refused",
-		Seen: "Another account has proved ownership of the name, or of a name above or below it. An unproven claim excludes nobody.", Wanted: "if the name is yours, contact support with proof of ownership",
-		Example: "CLAIMED_ELSEWHERE: api.example.com, or a name above or below it, is protected already by another account; if it is yours, contact support with proof of ownership.",
+		Code: fleet.ReasonClaimedElsewhere, Responsible: fleet.ResponsibleCustomer, NextCheck: "never, because the request is rejected",
+		Description: "Another account has proven ownership of the name, or of a name above or below it. Unproven claims do not block other accounts.", Action: "if the name is yours, contact support with proof of ownership",
+		Example: "CLAIMED_ELSEWHERE: api.example.com, or a name above or below it, is already protected by another " +
+			"account; if it is yours, contact support with proof of ownership.",
 	},
 	{
-		Code: fleet.ReasonCARateLimited, Who: fleet.ResponsibleNone, Next: "exactly when the certificate authority allows it",
-		Seen: "The certificate authority has had too many requests.", Wanted: "nothing: it is tried again when the authority allows it",
+		Code: fleet.ReasonCARateLimited, Responsible: fleet.ResponsibleNone, NextCheck: "at the retry time given by the CA",
+		Description: "The CA's rate limit was exceeded.", Action: "no action is required; the order is retried when the CA allows it",
 		Example: "CA_RATE_LIMITED: rateLimited: too many certificates already issued for example.com.",
 	},
 	{
-		Code: fleet.ReasonCARejectedName, Who: fleet.ResponsibleCustomer, Next: refused,
-		Seen: "The certificate authority refuses this name by its policy.", Wanted: "the certificate authority refuses this name: use another name, or ask it",
-		Example: "CA_REJECTED_NAME: rejectedIdentifier: the name is on the authority's list of blocked names.",
+		Code: fleet.ReasonCARejectedName, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckRejected,
+		Description: "The CA's policy does not allow this name.", Action: "use another name, or contact the CA about its policy",
+		Example: "CA_REJECTED_NAME: rejectedIdentifier: the name is on the CA's list of blocked names.",
 	},
 	{
-		Code: fleet.ReasonCARejected, Who: fleet.ResponsibleCustomer, Next: refused,
-		Seen: "The certificate authority looked at the answer to its challenge and did not accept it.", Wanted: "check the DNS records of the host: the authority looks from several places of the world",
+		Code: fleet.ReasonCARejected, Responsible: fleet.ResponsibleCustomer, NextCheck: nextCheckRejected,
+		Description: "The CA could not validate the challenge response.", Action: "check the host's DNS records; the CA validates from several locations",
 		Example: "CA_REJECTED: dns: no TXT record found at _acme-challenge.api.example.com. Check the DNS records of api.example.com.",
 	},
 	{
-		Code: fleet.ReasonCAUntrusted, Who: fleet.ResponsibleOperator, Next: refused,
-		Seen: "The certificate authority issued a successor of which the chain is not complete or leads to no root that is trusted here. The certificate before it, which is, goes on serving.", Wanted: "see that the authority sends its whole chain; if it has a new root, add it to `trusted_edge_roots_file` of every member",
-		Example: "CA_UNTRUSTED: the chain of the new certificate does not verify, and that of the one that serves does: x509: certificate signed by unknown authority.",
+		Code: fleet.ReasonCAUntrusted, Responsible: fleet.ResponsibleOperator, NextCheck: nextCheckRejected,
+		Description: "The renewed certificate has an incomplete chain or an untrusted root. The previous certificate is still served.", Action: "check that the CA sends its full chain; if it uses a new root, add that to `trusted_edge_roots_file` on every member",
+		Example: "CA_UNTRUSTED: the chain of the new certificate does not verify, unlike that of the current one: " +
+			"x509: certificate signed by unknown authority.",
 	},
 	{
-		Code: fleet.ReasonCAUnavailable, Who: fleet.ResponsibleNone, Next: outage,
-		Seen: "The certificate authority is away or has an error of its own.", Wanted: "nothing: it is tried again; certificates that are there go on serving",
+		Code: fleet.ReasonCAUnavailable, Responsible: fleet.ResponsibleNone, NextCheck: nextCheckOutage,
+		Description: "The CA is unreachable or returned an internal error.", Action: "no action is required; the order is retried, and existing certificates are still served",
 		Example: "CA_UNAVAILABLE: dial: connection refused.",
 	},
 	{
-		Code: fleet.ReasonRenewalBlocked, Who: fleet.ResponsibleCustomer, Next: "as for what blocks it",
-		Seen: "The certificate serves, and its successor cannot be had for the reason that is given; it ends if nothing is done.", Wanted: "do what the reason asks for before the certificate ends",
-		Example: "RENEWAL_BLOCKED: the certificate ends at 2026-12-24T10:00:00Z and cannot be renewed: _acme-challenge.api.example.com has no CNAME. Set _acme-challenge.api.example.com CNAME habc.dcv.edge.example.net.",
+		Code: fleet.ReasonRenewalBlocked, Responsible: fleet.ResponsibleCustomer, NextCheck: "depends on the underlying reason",
+		Description: "The certificate is still served but cannot be renewed for the given reason. It will expire unless that is fixed.", Action: "fix the underlying reason before the certificate expires",
+		Example: "RENEWAL_BLOCKED: the certificate expires at 2026-12-24T10:00:00Z and cannot be renewed: " +
+			"_acme-challenge.api.example.com has no CNAME. Set _acme-challenge.api.example.com CNAME " +
+			"habc.dcv.edge.example.net.",
 	},
 	{
-		Code: fleet.ReasonDeployPartial, Who: fleet.ResponsibleNone, Next: "when an edge reports, and every 5 s",
-		Seen: "The certificate is there, and not every edge has shown it yet.", Wanted: "nothing: it goes on when the edges that are named answer; an operator looks at them when it takes longer than a minute",
-		Example: "DEPLOY_PARTIAL: not acknowledged yet by n2.",
+		Code: fleet.ReasonDeployPartial, Responsible: fleet.ResponsibleNone, NextCheck: "on every node report, and every 5 s",
+		Description: "The certificate is issued but not yet verified on all nodes.", Action: "no action is required; if it takes longer than a minute, an operator should check the listed nodes",
+		Example: "DEPLOY_PARTIAL: not yet acknowledged by n2.",
 	},
 	{
-		Code: fleet.ReasonUploadNeeded, Who: fleet.ResponsibleCustomer, Next: "30, 14 and 7 days before the certificate ends, and when one is uploaded",
-		Seen: "The host has its own certificate, which the edge cannot renew, and needs another one, or its first.", Wanted: "upload a certificate with its chain and key: `fleetctl cert upload HOST --cert FILE --key FILE`; or let the edge order one: `fleetctl cert remove HOST`, or `fleetctl host set HOST --certificate acme`",
-		Example: "UPLOAD_NEEDED: the certificate ends at 2026-12-24T10:00:00Z, in less than 14 days, and is not renewed by the edge.",
+		Code: fleet.ReasonUploadNeeded, Responsible: fleet.ResponsibleCustomer, NextCheck: "30, 14 and 7 days before the certificate expires, and after an upload",
+		Description: "The host uses uploaded certificates, which the edge cannot renew, and needs a new one.", Action: "upload a certificate with its chain and key (`fleetctl cert upload HOST --cert FILE --key FILE`), " +
+			"or switch to automatic certificates (`fleetctl cert remove HOST` or `fleetctl host set HOST " +
+			"--certificate acme`)",
+		Example: "UPLOAD_NEEDED: the certificate expires at 2026-12-24T10:00:00Z, in less than 14 days, and is not renewed automatically.",
 	},
 }
 
-// Lookup finds a code's message.
+// Lookup returns the message for a reason code.
 func Lookup(code string) (Message, bool) {
 	for _, m := range Messages {
 		if m.Code == code {
@@ -137,7 +151,7 @@ func Lookup(code string) (Message, bool) {
 	return Message{}, false
 }
 
-// Advise says what each condition of a host that has a reason asks for.
+// Advise returns advice for each unmet condition of a host that has a known reason code.
 func Advise(o fleet.HostObserved) []fleet.HostAdvice {
 	var out []fleet.HostAdvice
 	for _, c := range []struct {
@@ -148,28 +162,27 @@ func Advise(o fleet.HostObserved) []fleet.HostAdvice {
 		if !ok || c.State == fleet.ConditionTrue {
 			continue
 		}
-		a := fleet.HostAdvice{Condition: c.name, Reason: c.Reason, Observation: c.Message, RequiredAction: c.Action, Responsible: m.Who, NextCheck: c.NextCheck}
+		a := fleet.HostAdvice{Condition: c.name, Reason: c.Reason, Observation: c.Message, RequiredAction: c.Action, Responsible: m.Responsible, NextCheck: c.NextCheck}
 		if a.RequiredAction == "" {
-			a.RequiredAction = m.Wanted
+			a.RequiredAction = m.Action
 		}
 		out = append(out, a)
 	}
 	return out
 }
 
-// Page is the table for customers, as Markdown.
+// Page renders Messages as the Markdown page docs/messages.md.
 func Page() string {
 	var b strings.Builder
-	b.WriteString(`# Messages of a host
-
-Each condition of a host (ownership, certificate, routing) that is not true has a reason: a code that stays the same,
-what is seen, what is wanted, who has to act, and when it is looked at again. ` + "`fleetctl host show NAME`" + ` prints them, and the API has
-them as ` + "`advice`" + ` with the fields ` + "`reason`, `seen`, `wanted`, `who` and `next_check`" + `. ` + "`fleetctl host check NAME`" + ` looks at once, and
-has an order attempted that waits after a refusal.
-This page is generated from the code.
-`)
+	b.WriteString("# Host status messages\n\n" +
+		"Each unmet condition of a host (ownership, certificate or routing) has a stable reason code. " +
+		"`fleetctl host show NAME`\n" +
+		"prints it with an explanation. The API returns it in `advice`, with the fields `reason`, `observation`,\n" +
+		"`required_action`, `responsible` and `next_check`.\n\n" +
+		"`fleetctl host check NAME` checks the host immediately and retries an order that the CA rejected.\n\n" +
+		"This page is generated from the code.\n")
 	for _, m := range Messages {
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n* **What to do:** %s.\n* **Who:** %s.\n* **Next check:** %s.\n* **Example:** `%s`\n", m.Code, m.Seen, m.Wanted, m.Who, m.Next, m.Example)
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n* **Action:** %s.\n* **Responsible:** %s.\n* **Next check:** %s.\n* **Example:** `%s`\n", m.Code, m.Description, m.Action, m.Responsible, m.NextCheck, m.Example)
 	}
 	return b.String()
 }

@@ -8,32 +8,36 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// ordered reports whether the control plane orders certificates for the host: not where its owner brings them, or wants
-// none.
-func ordered(f Facts) bool {
+// usesACME reports whether the control plane orders the host's certificates. It does not if they are uploaded or
+// disabled.
+func usesACME(f Facts) bool {
 	return f.Host.Spec.Certificate == fleet.CertificateACME && (f.Cert == nil || !f.Cert.IsUploaded())
 }
 
-// bare reports whether the host is to be served without a certificate.
-func bare(f Facts) bool { return f.Host.Spec.Certificate == fleet.CertificateNone && f.Cert == nil }
-
-// plainText is what the condition of the certificate says of a host that is served without one.
-const plainText = "the edge has no certificate for this host, as its owner decided: it answers over plain HTTP, for the CDN in front of it"
-
-// Plain reports whether every edge has acknowledged that it serves the host without a certificate.
-func Plain(o fleet.HostObserved) bool {
-	return o.Certificate.State == fleet.ConditionTrue && o.Certificate.Message == plainText
+// isPlainHTTP reports whether the host is configured to be served without a certificate.
+func isPlainHTTP(f Facts) bool {
+	return f.Host.Spec.Certificate == fleet.CertificateNone && f.Cert == nil
 }
 
-// Proven reports whether it is known whose the name is: by a record in DNS, or by a certificate that a handshake showed. No
-// authority asks for that where a host is served without a certificate, so the edge does. What was served stays served.
-func Proven(o fleet.HostObserved) bool {
-	return o.Ownership.State == fleet.ConditionTrue || o.VerifiedGeneration > 0 || Plain(o)
+// plainHTTPMessage is the certificate condition's message for a host that is served without a certificate.
+// ServesPlainHTTP matches it in the stored state.
+const plainHTTPMessage = "certificates are disabled for this host: it is served over plain HTTP to an upstream CDN"
+
+// ServesPlainHTTP reports whether all nodes have acknowledged that they serve the host without a certificate.
+func ServesPlainHTTP(o fleet.HostObserved) bool {
+	return o.Certificate.State == fleet.ConditionTrue && o.Certificate.Message == plainHTTPMessage
 }
 
-// Behind is what DNS says about a host whose visitors come by another CDN: that the name leads there is as it should be,
-// and proves nothing; the certificate record or the TXT record of the name does.
-func Behind(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding {
+// IsOwnershipProven reports whether ownership of the name is proven by a DNS record or a verified certificate. No CA
+// validates a plain HTTP host, so the edge requires this proof itself. A host that is already served stays proven.
+func IsOwnershipProven(o fleet.HostObserved) bool {
+	return o.Ownership.State == fleet.ConditionTrue || o.VerifiedGeneration > 0 || ServesPlainHTTP(o)
+}
+
+// AdjustForUpstreamCDN adapts a DNS finding for a host behind another CDN. Its traffic record is expected to point
+// elsewhere and proves nothing, so ownership requires the certificate record or the TXT record. Other hosts' findings
+// are unchanged.
+func AdjustForUpstreamCDN(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding {
 	if s.Certificate != fleet.CertificateNone {
 		return f
 	}
@@ -48,11 +52,11 @@ func Behind(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding {
 	return f
 }
 
-// notice is how long before its end people were last told that c needs a successor, zero if not yet, and when they are
-// told next.
-func notice(c *fleet.Certificate, now time.Time) (last time.Duration, next time.Time) {
+// expiryNotice returns the most recent expiry notice for c as a time before expiry, or zero if there was none, and the
+// time of the next notice.
+func expiryNotice(c *fleet.Certificate, now time.Time) (last time.Duration, next time.Time) {
 	next = c.NotAfter
-	for _, before := range fleet.ExpiryNotices { // the longest first
+	for _, before := range fleet.ExpiryNotices { // longest first
 		if at := c.NotAfter.Add(-before); at.After(now) {
 			return last, at
 		}
@@ -61,56 +65,57 @@ func notice(c *fleet.Certificate, now time.Time) (last time.Duration, next time.
 	return last, next
 }
 
-// brought is the condition of a certificate that the control plane does not order; false where it does.
-func brought(f Facts, verified bool) (fleet.Condition, bool) {
-	if ordered(f) {
+// unmanagedCondition returns the certificate condition of a host that does not use ACME. It returns false for other
+// hosts.
+func unmanagedCondition(f Facts, verified bool) (fleet.Condition, bool) {
+	if usesACME(f) {
 		return fleet.Condition{}, false
 	}
 	needed := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonUploadNeeded}
 	switch {
-	case bare(f) && !Proven(f.Host.Observed):
-		return fleet.Condition{State: fleet.ConditionWaiting, Message: "the edge answers for this host, without a certificate, once DNS shows whose it is"}, true
-	case bare(f) && (Plain(f.Host.Observed) || f.Edges.Complete()):
-		return fleet.Condition{State: fleet.ConditionTrue, Message: plainText}, true
-	case bare(f):
-		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: strings.Replace(f.Edges.String(), "it is being sent", "what the host is set to is being sent", 1)}, true
+	case isPlainHTTP(f) && !IsOwnershipProven(f.Host.Observed):
+		return fleet.Condition{State: fleet.ConditionWaiting, Message: "the host will be served over plain HTTP once DNS proves ownership"}, true
+	case isPlainHTTP(f) && (ServesPlainHTTP(f.Host.Observed) || f.Edges.Complete()):
+		return fleet.Condition{State: fleet.ConditionTrue, Message: plainHTTPMessage}, true
+	case isPlainHTTP(f):
+		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: strings.Replace(f.Edges.String(), "it is being sent", "the host configuration is being sent", 1)}, true
 	case f.Cert == nil:
-		needed.Message = "the host takes its own certificate only, and has none"
+		needed.Message = "the host requires an uploaded certificate and has none"
 		return needed, true
 	case !f.Now.Before(f.Cert.NotAfter):
-		needed.State, needed.Message = fleet.ConditionFalse, expired(f.Cert)
+		needed.State, needed.Message = fleet.ConditionFalse, expiredMessage(f.Cert)
 		return needed, true
 	case f.Rekey:
-		needed.Message = "the private key of the certificate was on a node whose keys somebody may know: it needs a new key"
+		needed.Message = "the certificate's private key was on a node that may be compromised: upload a certificate with a new key"
 		return needed, true
 	case !verified:
-		return deploying(f), true
+		return deployingCondition(f), true
 	}
-	last, next := notice(f.Cert, f.Now)
+	last, next := expiryNotice(f.Cert, f.Now)
 	if last == 0 {
 		return fleet.Condition{State: fleet.ConditionTrue, NextCheck: next}, true
 	}
 	needed.NextCheck = next
-	needed.Message = fmt.Sprintf("the certificate ends at %s, in less than %d days, and is not renewed by the edge", moment(f.Cert.NotAfter), int(last/(24*time.Hour)))
+	needed.Message = fmt.Sprintf("the certificate expires at %s, in less than %d days, and is not renewed automatically", formatTime(f.Cert.NotAfter), int(last/(24*time.Hour)))
 	return needed, true
 }
 
-// wakeFor is when people are told next that a certificate needs a successor.
-func (p *Plan) wakeFor(f Facts) {
-	if f.Cert != nil && !ordered(f) {
-		_, next := notice(f.Cert, f.Now)
-		p.at(next, f.Now)
+// scheduleExpiryNotice wakes the host for the next expiry notice of a certificate that is not renewed automatically.
+func (p *Plan) scheduleExpiryNotice(f Facts) {
+	if f.Cert != nil && !usesACME(f) {
+		_, next := expiryNotice(f.Cert, f.Now)
+		p.isDue(next, f.Now)
 	}
 }
 
-// plainTarget is the phase of a host without a certificate.
-func plainTarget(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
-	switch served := Plain(o) || f.Edges.Complete(); {
-	case !served || shortcut(o.Phase, fleet.PhaseDeploying):
+// plainTargetPhase is targetPhase for a host without a certificate.
+func plainTargetPhase(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
+	switch served := ServesPlainHTTP(o) || f.Edges.Complete(); {
+	case !served || isUnmanagedTransition(o.Phase, fleet.PhaseDeploying):
 		return fleet.PhaseDeploying
-	case !away(o.Routing):
+	case !isMoved(o.Routing):
 		return fleet.PhaseActive
-	case o.Phase == fleet.PhaseDetached || f.Now.Sub(o.Routing.Since) >= s.times(patience):
+	case o.Phase == fleet.PhaseDetached || f.Now.Sub(o.Routing.Since) >= s.scaled(dnsTimeout):
 		return fleet.PhaseDetached
 	}
 	return fleet.PhaseMoved

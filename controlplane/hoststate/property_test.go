@@ -1,4 +1,4 @@
-//nolint:forbidigo // the randomness here is the test's input, from a seed that it names
+//nolint:forbidigo // seeded for reproducible test input
 package hoststate_test
 
 import (
@@ -30,7 +30,7 @@ func randomVerdict(r *rand.Rand) fleet.DNSVerdict {
 	return fleet.DNSVerdict{Reason: pick(r, hoststate.Messages).Code, Message: "m"}
 }
 
-// randomFacts changes everything that may be different at the next look, without regard to what can be.
+// randomFacts returns arbitrary facts for h, including impossible combinations.
 func randomFacts(r *rand.Rand, h fleet.Host, now time.Time) hoststate.Facts {
 	f := hoststate.Facts{Host: h, Now: now, Attempting: r.IntN(2) == 0, Challenged: r.IntN(2) == 0}
 	if r.IntN(2) == 0 {
@@ -48,8 +48,8 @@ func randomFacts(r *rand.Rand, h fleet.Host, now time.Time) hoststate.Facts {
 	return f
 }
 
-func TestWhateverHappensOnlyLegalStepsAreTaken(t *testing.T) {
-	taken := map[hoststate.Edge]bool{}
+func TestDecide_TakesOnlyLegalTransitions(t *testing.T) {
+	taken := map[hoststate.Transition]bool{}
 	for seed := range uint64(400) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		h, now := claimed(), t0
@@ -57,9 +57,9 @@ func TestWhateverHappensOnlyLegalStepsAreTaken(t *testing.T) {
 			now = now.Add(pick(r, []time.Duration{0, time.Second, time.Minute, time.Hour, 100 * time.Hour}))
 			switch r.IntN(4) {
 			case 0:
-				h.Observed = hoststate.Look(h.Observed, finding(randomVerdict(r), randomVerdict(r)), now, usual)
+				h.Observed = hoststate.ApplyDNSCheck(h.Observed, finding(randomVerdict(r), randomVerdict(r)), now, schedule)
 			case 1:
-				h.Observed = hoststate.Shake(h.Observed, uint64(r.IntN(3)), pick(r, []error{nil, errors.New("no")}), now, usual)
+				h.Observed = hoststate.ApplyHandshake(h.Observed, uint64(r.IntN(3)), pick(r, []error{nil, errors.New("no")}), now, schedule)
 			}
 			f := randomFacts(r, h, now)
 			settle(t, &f, taken)
@@ -69,57 +69,57 @@ func TestWhateverHappensOnlyLegalStepsAreTaken(t *testing.T) {
 			}
 		}
 	}
-	for _, e := range hoststate.Edges {
-		if e.From != "" && e.From != fleet.PhaseDeleting && !taken[hoststate.Edge{From: e.From, To: e.To}] {
-			t.Errorf("no random facts lead from %s to %s: %s", e.From, e.To, e.When)
+	for _, e := range hoststate.Transitions {
+		if e.From != "" && e.From != fleet.PhaseDeleting && !taken[hoststate.Transition{From: e.From, To: e.To}] {
+			t.Errorf("transition from %s to %s was never taken: %s", e.From, e.To, e.When)
 		}
 	}
 }
 
-// settle decides until nothing changes, and checks each step.
-func settle(t *testing.T, f *hoststate.Facts, taken map[hoststate.Edge]bool) {
+// settle runs Decide to a fixed point and checks each step.
+func settle(t *testing.T, f *hoststate.Facts, taken map[hoststate.Transition]bool) {
 	t.Helper()
 	for range len(phases) {
 		before := f.Host.Observed
-		o, p := hoststate.Decide(*f, usual)
-		if before.Phase != o.Phase && !hoststate.Legal(before.Phase, o.Phase) {
-			t.Errorf("from %s to %s: %+v", before.Phase, o.Phase, f)
+		o, p := hoststate.Decide(*f, schedule)
+		if before.Phase != o.Phase && !hoststate.CanTransition(before.Phase, o.Phase) {
+			t.Errorf("illegal transition from %s to %s: %+v", before.Phase, o.Phase, f)
 		}
-		taken[hoststate.Edge{From: before.Phase, To: o.Phase}] = true
-		if want := hoststate.RollUp(o, f.Now, usual); o.Status != want || !slices.Contains(phases, o.Phase) {
-			t.Errorf("status %s, by its conditions %s: %+v", o.Status, want, o)
+		taken[hoststate.Transition{From: before.Phase, To: o.Phase}] = true
+		if want := hoststate.RollUp(o, f.Now, schedule); o.Status != want || !slices.Contains(phases, o.Phase) {
+			t.Errorf("got status %s, want %s: %+v", o.Status, want, o)
 		}
 		if (o.Phase == fleet.PhaseDetached || o.Phase == fleet.PhaseClaimed) && (p.Order || p.Issue) {
-			t.Errorf("the CA is asked for a %s host", o.Phase)
+			t.Errorf("a host in phase %s contacts the CA", o.Phase)
 		}
 		f.Host.Observed = o
 		if hoststate.Equal(before, o) {
 			return
 		}
 	}
-	t.Errorf("it does not settle: %+v", f)
+	t.Errorf("no fixed point: %+v", f)
 }
 
-func TestEdgesNameWhatIsThere(t *testing.T) {
-	for _, e := range hoststate.Edges {
-		if e.When == "" || e.From == e.To || !hoststate.Legal(e.From, e.To) && e.From != "" {
+func TestTransitions_AreValid(t *testing.T) {
+	for _, e := range hoststate.Transitions {
+		if e.When == "" || e.From == e.To || !hoststate.CanTransition(e.From, e.To) && e.From != "" {
 			t.Errorf("%+v", e)
 		}
 	}
 	for _, p := range phases {
-		if !hoststate.Legal(p, fleet.PhaseDeleting) || hoststate.Legal(p, fleet.PhaseClaimed) || hoststate.Legal(fleet.PhaseTombstone, p) || hoststate.Legal(fleet.PhaseDeleting, p) || hoststate.Legal(p, fleet.PhaseTombstone) {
-			t.Errorf("the edges of %s", p)
+		if !hoststate.CanTransition(p, fleet.PhaseDeleting) || hoststate.CanTransition(p, fleet.PhaseClaimed) || hoststate.CanTransition(fleet.PhaseTombstone, p) || hoststate.CanTransition(fleet.PhaseDeleting, p) || hoststate.CanTransition(p, fleet.PhaseTombstone) {
+			t.Errorf("wrong transitions for phase %s", p)
 		}
 	}
-	if !hoststate.Legal(fleet.PhaseDeleting, fleet.PhaseTombstone) || hoststate.Legal(fleet.PhaseTombstone, fleet.PhaseDeleting) {
-		t.Error("deleting ends in a tombstone, and nothing leaves it")
+	if !hoststate.CanTransition(fleet.PhaseDeleting, fleet.PhaseTombstone) || hoststate.CanTransition(fleet.PhaseTombstone, fleet.PhaseDeleting) {
+		t.Error("want a transition from deleting to tombstone, and none back")
 	}
 }
 
 func TestMessages(t *testing.T) {
 	seen := map[string]bool{}
 	for _, m := range hoststate.Messages {
-		if seen[m.Code] || m.Seen == "" || m.Wanted == "" || m.Who == "" || m.Next == "" || !strings.HasPrefix(m.Example, m.Code+": ") {
+		if seen[m.Code] || m.Description == "" || m.Action == "" || m.Responsible == "" || m.NextCheck == "" || !strings.HasPrefix(m.Example, m.Code+": ") {
 			t.Errorf("%+v", m)
 		}
 		seen[m.Code] = true
@@ -132,10 +132,10 @@ func TestMessages(t *testing.T) {
 			t.Errorf("%s has no message", code)
 		}
 	}
-	o := hoststate.Look(claimed().Observed, finding(fleet.DNSVerdict{Reason: fleet.ReasonDNSSECBogus, Message: "m"}, missing), t0, usual)
+	o := hoststate.ApplyDNSCheck(claimed().Observed, finding(fleet.DNSVerdict{Reason: fleet.ReasonDNSSECBogus, Message: "m"}, missing), t0, schedule)
 	bogus, _ := hoststate.Lookup(fleet.ReasonDNSSECBogus)
 	want := []fleet.HostAdvice{
-		{Condition: "ownership", Reason: "DNSSEC_BOGUS", Observation: "m", RequiredAction: bogus.Wanted, Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
+		{Condition: "ownership", Reason: "DNSSEC_BOGUS", Observation: "m", RequiredAction: bogus.Action, Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
 		{Condition: "routing", Reason: "DNS_MISSING", Observation: "no CNAME", RequiredAction: "set it", Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
 	}
 	if d := cmp.Diff(want, hoststate.Advise(o)); d != "" {
@@ -143,8 +143,9 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-// The page is written by go test ./controlplane/hoststate -run TheMessages -update.
-func TestTheMessagesPageIsTheOneOfTheTable(t *testing.T) {
+// TestPage_MatchesDocs checks docs/messages.md. Regenerate it with go test ./controlplane/hoststate -run TestPage
+// -update.
+func TestPage_MatchesDocs(t *testing.T) {
 	const path = "../../docs/messages.md"
 	if *update {
 		if err := os.WriteFile(path, []byte(hoststate.Page()), 0o600); err != nil {
@@ -157,6 +158,6 @@ func TestTheMessagesPageIsTheOneOfTheTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(hoststate.Page(), string(raw)); d != "" {
-		t.Errorf("docs/messages.md (-want +got), go test ./controlplane/hoststate -run TheMessages -update writes it:\n%s", d)
+		t.Errorf("docs/messages.md is outdated; run go test ./controlplane/hoststate -run TestPage -update (-want +got):\n%s", d)
 	}
 }

@@ -16,25 +16,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
-// scenario plays one host: what the world is like is set by the lines of a file, and everything that is decided is done
-// at once. Its trace has a line for each change but of times alone.
+// scenario simulates one host. A script sets the environment, and planned actions run immediately. The trace records
+// every change other than timestamps.
 type scenario struct {
-	t                    *testing.T
-	host                 fleet.Host
-	order                *fleet.Order
-	cert                 *fleet.Certificate
-	dns                  fleet.DNSFinding
-	ca                   string // "ok", "busy", or a problem
-	attempting           bool
-	challenged, rekey    bool
-	edges                hoststate.Deployment
-	handshake            error
-	now                  time.Time
-	trace                strings.Builder
-	last                 string
-	looks, orders, tries int
+	t                        *testing.T
+	host                     fleet.Host
+	order                    *fleet.Order
+	cert                     *fleet.Certificate
+	dns                      fleet.DNSFinding
+	ca                       string // "ok", "busy", or a problem
+	attempting               bool
+	challenged, rekey        bool
+	edges                    hoststate.Deployment
+	handshake                error
+	now                      time.Time
+	trace                    strings.Builder
+	last                     string
+	checks, orders, attempts int
 }
 
 func TestScenarios(t *testing.T) {
@@ -62,7 +62,7 @@ func TestScenarios(t *testing.T) {
 				return
 			}
 			if d := cmp.Diff(want, s.trace.String()); d != "" {
-				t.Errorf("(-want +got, -update writes it anew)\n%s", d)
+				t.Errorf("trace differs; rerun with -update if this is intended (-want +got):\n%s", d)
 			}
 		})
 	}
@@ -72,7 +72,7 @@ func (s *scenario) do(line string) {
 	verb, rest, _ := strings.Cut(line, " ")
 	fmt.Fprintf(&s.trace, "%s > %s\n", s.at(), line)
 	switch verb {
-	case "dns": // dns CERTIFICATE TRAFFIC, each ok or a code; addresses are those of the edge, without the host's label
+	case "dns": // dns CERTIFICATE TRAFFIC, each "ok" or a reason code; "addresses" points to the edge without the host's label
 		c, tr, _ := strings.Cut(rest, " ")
 		s.dns = finding(verdictOf(c), verdictOf(strings.Replace(tr, "addresses", "ok", 1)))
 		s.dns.OwnershipProven = tr == "ok"
@@ -92,10 +92,10 @@ func (s *scenario) do(line string) {
 	case "challenge":
 		s.challenged = rest == "on"
 	case "check":
-		s.look()
+		s.checkDNS()
 	case "withdraw":
 		s.cert = nil
-	case "set": // set acme, own or none
+	case "set": // set acme|uploaded|none
 		p, err := fleet.ParseCertificatePolicy(rest)
 		if err != nil {
 			s.t.Fatal(err)
@@ -103,13 +103,13 @@ func (s *scenario) do(line string) {
 		if s.host.Spec.Certificate = p; p != fleet.CertificateACME {
 			s.order = nil
 		}
-	case "upload": // upload LIFE
-		life, err := time.ParseDuration(rest)
+	case "upload": // upload LIFETIME
+		lifetime, err := time.ParseDuration(rest)
 		if err != nil {
 			s.t.Fatal(err)
 		}
 		g := s.host.Observed.VerifiedGeneration + 1
-		s.cert, s.order = &fleet.Certificate{Host: s.host.Name, Generation: g, NotBefore: s.now, NotAfter: s.now.Add(life), Source: fleet.SourceUploaded}, nil
+		s.cert, s.order = &fleet.Certificate{Host: s.host.Name, Generation: g, NotBefore: s.now, NotAfter: s.now.Add(lifetime), Source: fleet.SourceUploaded}, nil
 	case "remove":
 		c := *s.cert
 		c.RemovedAt = s.now
@@ -124,10 +124,10 @@ func (s *scenario) do(line string) {
 		s.run(s.now.Add(d))
 		return
 	case "count":
-		fmt.Fprintf(&s.trace, "%s   %d looks, %d orders, %d attempts\n", s.at(), s.looks, s.orders, s.tries)
+		fmt.Fprintf(&s.trace, "%s   %d checks, %d orders, %d attempts\n", s.at(), s.checks, s.orders, s.attempts)
 		return
 	default:
-		s.t.Fatalf("%q is no line of a scenario", line)
+		s.t.Fatalf("unknown scenario command %q", line)
 	}
 	s.run(s.now)
 }
@@ -139,23 +139,23 @@ func verdictOf(word string) fleet.DNSVerdict {
 	return fleet.DNSVerdict{Reason: word, Message: "seen", Action: "wanted"}
 }
 
-func (s *scenario) look() {
-	s.looks++
-	s.host.Observed = hoststate.Look(s.host.Observed, hoststate.Behind(s.host.Spec, s.dns), s.now, usual)
+func (s *scenario) checkDNS() {
+	s.checks++
+	s.host.Observed = hoststate.ApplyDNSCheck(s.host.Observed, hoststate.AdjustForUpstreamCDN(s.host.Spec, s.dns), s.now, schedule)
 }
 
-// run does what is due until a time.
+// run executes the due actions until the given time.
 func (s *scenario) run(until time.Time) {
 	for range 100_000 {
 		f := hoststate.Facts{Host: s.host, Order: s.order, Cert: s.cert, Edges: &s.edges, Now: s.now, Attempting: s.attempting, Challenged: s.challenged, Rekey: s.rekey && s.cert != nil}
 		before := s.host.Observed
-		o, p := hoststate.Decide(f, usual)
-		if before.Phase != o.Phase && !hoststate.Legal(before.Phase, o.Phase) {
-			s.t.Errorf("%s: from %s to %s", s.at(), before.Phase, o.Phase)
+		o, p := hoststate.Decide(f, schedule)
+		if before.Phase != o.Phase && !hoststate.CanTransition(before.Phase, o.Phase) {
+			s.t.Errorf("%s: illegal transition from %s to %s", s.at(), before.Phase, o.Phase)
 		}
 		s.host.Observed = o
-		s.note()
-		if s.act(p) {
+		s.recordState()
+		if s.execute(p) {
 			continue
 		}
 		switch {
@@ -165,17 +165,17 @@ func (s *scenario) run(until time.Time) {
 		case p.Wake.Equal(s.now) && !hoststate.Equal(before, o):
 			continue
 		case !p.Wake.After(s.now):
-			s.t.Fatalf("%s: wakes at %s and has nothing to do: %+v", s.at(), p.Wake, o)
+			s.t.Fatalf("%s: wake time %s is due without an action: %+v", s.at(), p.Wake, o)
 		}
 		s.now = p.Wake
 	}
-	s.t.Fatal("it never rests")
+	s.t.Fatal("the scenario does not settle")
 }
 
-// act does what is planned; false if that was nothing.
-func (s *scenario) act(p hoststate.Plan) (done bool) {
+// execute performs the planned actions and reports whether there were any.
+func (s *scenario) execute(p hoststate.Plan) (done bool) {
 	if p.DNS {
-		s.look()
+		s.checkDNS()
 		done = true
 	}
 	if p.Order {
@@ -196,14 +196,14 @@ func (s *scenario) act(p hoststate.Plan) (done bool) {
 		return true
 	}
 	if p.Handshake {
-		s.host.Observed = hoststate.Shake(s.host.Observed, s.cert.Generation, s.handshake, s.now, usual)
+		s.host.Observed = hoststate.ApplyHandshake(s.host.Observed, s.cert.Generation, s.handshake, s.now, schedule)
 		return true
 	}
 	return done
 }
 
 func (s *scenario) issue() {
-	s.tries++
+	s.attempts++
 	s.attempting = false
 	if s.ca == "ok" {
 		s.cert = &fleet.Certificate{Host: s.host.Name, Generation: s.order.Generation, NotBefore: s.now, NotAfter: s.now.Add(90 * 24 * time.Hour)}
@@ -222,25 +222,25 @@ func (s *scenario) issue() {
 
 func (s *scenario) at() string { return fmt.Sprintf("%10s", s.now.Sub(t0)) }
 
-func (s *scenario) note() {
+func (s *scenario) recordState() {
 	o := s.host.Observed
-	var says, next strings.Builder
-	fmt.Fprintf(&says, "%s %s", o.Phase, o.Status)
+	var state, next strings.Builder
+	fmt.Fprintf(&state, "%s %s", o.Phase, o.Status)
 	for _, c := range []struct {
 		name string
 		fleet.Condition
 	}{{"ownership", o.Ownership}, {"certificate", o.Certificate}, {"routing", o.Routing}} {
-		fmt.Fprintf(&says, " | %s %s", c.name, c.State)
+		fmt.Fprintf(&state, " | %s %s", c.name, c.State)
 		for _, part := range []string{c.Reason, quoted(c.Message), quoted(c.Action)} {
 			if part != "" {
-				says.WriteString(" " + part)
+				state.WriteString(" " + part)
 			}
 		}
 		if !c.NextCheck.IsZero() {
 			fmt.Fprintf(&next, " %s in %s", c.name, c.NextCheck.Sub(s.now))
 		}
 	}
-	if line := says.String(); line != s.last {
+	if line := state.String(); line != s.last {
 		s.last = line
 		fmt.Fprintf(&s.trace, "%s   %s\n", s.at(), strings.ReplaceAll(line, " | ", "\n             "))
 		fmt.Fprintf(&s.trace, "             next:%s\n", next.String())

@@ -2,45 +2,45 @@ package hoststate
 
 import "time"
 
-// Schedule has every wait of the state machine, times Scale.
+// Schedule provides the intervals of the state machine, each multiplied by Scale.
 type Schedule struct{ Scale float64 }
 
-func (s Schedule) times(d time.Duration) time.Duration { return time.Duration(float64(d) * s.Scale) }
+func (s Schedule) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * s.Scale) }
 
-// polls is how often DNS is asked, by how long a record has been wrong: people change DNS in the first minutes.
-var polls = []struct{ until, every time.Duration }{
+// dnsBackoff maps the age of a wrong record to the check interval. Most users fix DNS within minutes.
+var dnsBackoff = []struct{ until, interval time.Duration }{
 	{30 * time.Second, time.Second},
 	{2 * time.Minute, 5 * time.Second},
 	{10 * time.Minute, 15 * time.Second},
 	{time.Hour, time.Minute},
 	{24 * time.Hour, 5 * time.Minute},
-	{patience, time.Hour},
+	{dnsTimeout, time.Hour},
 }
 
 const (
-	// patience is how long a host may wait for its DNS before it counts as failed, or, once it served, before it is
-	// detached; it is still looked at, daily.
-	patience = 7 * 24 * time.Hour
-	// recheck is how often records that are right are looked at.
-	recheck = time.Hour
-	// redeploy is the pause between handshakes that fail.
-	redeploy = 5 * time.Second
-	// Fresh is how long a wrong record may be wrong and still be looked at before those that have been wrong for longer.
-	Fresh = time.Hour
+	// dnsTimeout is how long a host may wait for correct DNS before it fails or, if it was served, is detached. Checks
+	// continue daily after that.
+	dnsTimeout = 7 * 24 * time.Hour
+	// recheckInterval is the check interval for correct records.
+	recheckInterval = time.Hour
+	// handshakeRetryInterval is the delay after a failed handshake.
+	handshakeRetryInterval = 5 * time.Second
+	// FreshWindow is how long a newly wrong record is checked with priority over older ones.
+	FreshWindow = time.Hour
 )
 
-// DNS is the pause before the next look at records that have been wrong for that long.
-func (s Schedule) DNS(wrong time.Duration) time.Duration {
-	for _, p := range polls {
-		if wrong < s.times(p.until) {
-			return s.times(p.every)
+// DNS returns the delay before the next check of records that have been wrong for the given time.
+func (s Schedule) DNS(wrongFor time.Duration) time.Duration {
+	for _, p := range dnsBackoff {
+		if wrongFor < s.scaled(p.until) {
+			return s.scaled(p.interval)
 		}
 	}
-	return s.times(24 * time.Hour)
+	return s.scaled(24 * time.Hour)
 }
 
-// Preflight is the pause before the CA's preconditions are looked at again, for an order that has waited for that long:
-// as for DNS, but never in a hurry, for it is many questions.
+// Preflight returns the delay before the next preflight check of an order that has waited for the given time. It
+// follows the DNS schedule with a minimum of 5 seconds, because preflight makes many queries.
 func (s Schedule) Preflight(waited time.Duration) time.Duration {
-	return max(s.DNS(waited), s.times(5*time.Second))
+	return max(s.DNS(waited), s.scaled(5*time.Second))
 }

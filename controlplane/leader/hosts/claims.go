@@ -52,7 +52,7 @@ func (r *run) decideClaim(h fleet.Host, results []result, checkNow bool, now tim
 
 // isExpired reports whether h is past its deadline and the latest observation has no proof either.
 func isExpired(h fleet.Host, now time.Time) bool {
-	return h.ClaimExpired(now) && !hoststate.Proven(h.Observed)
+	return h.ClaimExpired(now) && !hoststate.IsOwnershipProven(h.Observed)
 }
 
 // withExpiry adds a final DNS check at the deadline of an unproven host. Checks are a day apart by then, and a record

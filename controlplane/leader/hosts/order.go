@@ -248,8 +248,8 @@ func (l *Loop) checkDNS(ctx context.Context, h fleet.Host, zone fleet.HostName, 
 		f = fleet.DNSFinding{Certificate: v, Traffic: v}
 	}
 	now := l.o.Now()
-	f = hoststate.Behind(h.Spec, f)
-	return result{apply: func(o fleet.HostObserved) fleet.HostObserved { return hoststate.Look(o, f, now, l.s.Schedule) }}
+	f = hoststate.AdjustForUpstreamCDN(h.Spec, f)
+	return result{apply: func(o fleet.HostObserved) fleet.HostObserved { return hoststate.ApplyDNSCheck(o, f, now, l.s.Schedule) }}
 }
 
 // verify checks the deployed certificate with TLS handshakes.
@@ -260,7 +260,7 @@ func (l *Loop) verify(ctx context.Context, c fleet.Certificate, edges []netip.Ad
 	}
 	now := l.o.Now()
 	return result{apply: func(o fleet.HostObserved) fleet.HostObserved {
-		return hoststate.Shake(o, c.Generation, err, now, l.s.Schedule)
+		return hoststate.ApplyHandshake(o, c.Generation, err, now, l.s.Schedule)
 	}}
 }
 

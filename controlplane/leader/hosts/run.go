@@ -237,7 +237,7 @@ func (r *run) decideHost(v *state.View, h fleet.Host, e *agendaEntry, results []
 		return time.Time{}, r.expire(h)
 	}
 	f, order, _ := r.facts(v, h, now)
-	retryNow := e.retryOrder && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.Bound(*f.Order)
+	retryNow := e.retryOrder && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.IsWaitingForCA(*f.Order)
 	if e.retryOrder = false; retryNow {
 		order.NextAttempt, f.Order.NextAttempt = now, now
 	}
@@ -318,7 +318,7 @@ func (r *run) facts(v *state.View, h fleet.Host, now time.Time) (hoststate.Facts
 			d := r.inspect.certsDeployment(v, h, now, func(in bundleContent) bool { return in.generations[h.Name] >= c.Generation })
 			f.Edges, edges = &d.Deployment, d.edges
 		}
-	} else if h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed) && !hoststate.Plain(h.Observed) {
+	} else if h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed) && !hoststate.ServesPlainHTTP(h.Observed) {
 		f.Edges = &r.inspect.plainDeployment(v, h, now).Deployment
 	}
 	return f, order, edges

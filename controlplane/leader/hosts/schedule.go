@@ -206,7 +206,7 @@ func classOf(o fleet.HostObserved, now time.Time, s hoststate.Schedule) jobClass
 	for _, cond := range []fleet.Condition{o.Ownership, o.Routing} {
 		switch {
 		case cond.State == fleet.ConditionTrue:
-		case now.Sub(cond.Since) < time.Duration(float64(hoststate.Fresh)*s.Scale):
+		case now.Sub(cond.Since) < time.Duration(float64(hoststate.FreshWindow)*s.Scale):
 			return classFresh
 		default:
 			c = classStale

@@ -42,8 +42,8 @@ type consulConfig struct {
 
 // backupConfig points all members at one backup directory, like a shared mount.
 type backupConfig struct {
-	To    string `yaml:"destination"`
-	Every string `yaml:"interval"`
+	Destination string `yaml:"destination"`
+	Interval    string `yaml:"interval"`
 }
 
 type acmeConfig struct {
@@ -67,7 +67,7 @@ type nodeConfig struct {
 	PollInterval      string   `yaml:"poll_interval"`
 	HeartbeatInterval string   `yaml:"heartbeat_interval"`
 	DrainTimeout      string   `yaml:"drain_timeout"`
-	LeaveDNS          string   `yaml:"dns_drain_delay"`
+	DNSDrainDelay     string   `yaml:"dns_drain_delay"`
 	Resolver          string   `yaml:"resolver"`
 	LogLevel          string   `yaml:"log_level"`
 	OTLP              string   `yaml:"otlp_endpoint,omitempty"`
@@ -96,7 +96,7 @@ func (f *Fleet) nodeConfig(i int) nodeConfig {
 		DataDir: f.dir.data(name), Node: name, Addresses: []string{ip},
 		HTTPS: hostPort(ip, portHTTPS), HTTP: hostPort(ip, portHTTP), Admin: hostPort(ip, portAdmin),
 		ControlPlane: f.layout.allMembers(portAPI), JoinTokenFile: f.dir.config(name + ".token"), UpdatesRootFile: f.releaser().Root(),
-		PollInterval: "5s", HeartbeatInterval: "1s", DrainTimeout: "3s", LeaveDNS: "0s", Resolver: f.layout.customerDNS(), LogLevel: "info", OTLP: f.opts.OTLP,
+		PollInterval: "5s", HeartbeatInterval: "1s", DrainTimeout: "3s", DNSDrainDelay: "0s", Resolver: f.layout.customerDNS(), LogLevel: "info", OTLP: f.opts.OTLP,
 	}
 }
 

@@ -201,7 +201,7 @@ func (w *worker) pickMember() fleet.MemberID { return w.ids[w.rng.IntN(len(w.ids
 func (a response) hadNoEffect() bool {
 	text := string(a.body)
 	return a.status == http.StatusServiceUnavailable && !strings.Contains(text, "outcome unknown") &&
-		(strings.Contains(text, "has no leader at the moment") || strings.Contains(text, "does not lead"))
+		(strings.Contains(text, "control plane has no leader") || notLeader.MatchString(text))
 }
 
 func (w *worker) read(ctx context.Context) {
@@ -262,7 +262,7 @@ func (w *worker) enroll(ctx context.Context) {
 	case err != nil || a.status > http.StatusInternalServerError:
 	case a.status == http.StatusCreated:
 		out.outcome = done
-	case a.status == http.StatusForbidden && strings.Contains(string(a.body), "used already"):
+	case a.status == http.StatusForbidden && tokenUsed.MatchString(string(a.body)):
 		out.outcome = conflict
 	case a.status == http.StatusForbidden && strings.Contains(string(a.body), "expired"),
 		strings.Contains(string(a.body), "clock is off"), a.status == http.StatusTooManyRequests:

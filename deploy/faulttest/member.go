@@ -231,7 +231,7 @@ func (p *process) stop() {
 // checkLog fails the run if the member detected that its log differs from the leader's. No fault in this harness alters
 // written entries.
 func (p *process) checkLog() {
-	if reason := p.tel.Health.Ready()["raft_log"]; strings.Contains(reason, "not the leader's") {
+	if reason := p.tel.Health.Ready()["raft_log"]; strings.Contains(reason, "differ from the leader's") {
 		p.cluster.fail("log of %s: %s", p.id, reason)
 	}
 }

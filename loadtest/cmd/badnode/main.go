@@ -54,9 +54,9 @@ type faultyEngine struct {
 	defect string
 }
 
-// Inspect implements proxy.Judge.
-func (j faultyEngine) Inspect(ctx context.Context, in waf.Input) waf.Decision {
-	switch j.defect {
+// Inspect implements proxy.Inspector.
+func (e faultyEngine) Inspect(ctx context.Context, in waf.Input) waf.Decision {
+	switch e.defect {
 	case releaser.Errors:
 		if rand.IntN(100) == 0 {
 			panic("injected panic in 1% of requests")
@@ -68,13 +68,13 @@ func (j faultyEngine) Inspect(ctx context.Context, in waf.Input) waf.Decision {
 	case releaser.BlocksNothing:
 		return waf.Decision{}
 	case releaser.BlocksAll:
-		d := j.engine.Inspect(ctx, in)
+		d := e.engine.Inspect(ctx, in)
 		d.Block = true
 		return d
 	case releaser.Slow:
 		for range extraInspections {
-			j.engine.Inspect(ctx, in)
+			e.engine.Inspect(ctx, in)
 		}
 	}
-	return j.engine.Inspect(ctx, in)
+	return e.engine.Inspect(ctx, in)
 }

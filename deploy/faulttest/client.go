@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -196,6 +197,12 @@ func (w *worker) nextValue() string {
 
 // pickMember returns a random member.
 func (w *worker) pickMember() fleet.MemberID { return w.ids[w.rng.IntN(len(w.ids))] }
+
+// Patterns for the API errors that determine an operation's outcome.
+var (
+	notLeader = regexp.MustCompile(`is not the leader|is no longer the leader|has stepped down`)
+	tokenUsed = regexp.MustCompile(`already (been )?used`)
+)
 
 // hadNoEffect reports whether the response is a 503 that guarantees that the request was not applied.
 func (a response) hadNoEffect() bool {

@@ -41,7 +41,7 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
 	case a.IsUnavailable():
-		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.RetryAfter, a.Problem
+		out.State, out.Since, out.Until, out.Problem = "unavailable", a.Since, a.RetryAfter, a.Problem
 	case now.Before(a.RateLimitedUntil):
 		out.State, out.Until, out.Problem = "limited", a.RateLimitedUntil, a.Problem
 	}
@@ -97,7 +97,7 @@ func (m *member) checkCAs() fleet.Check {
 	for _, a := range m.certBudget().CAs {
 		name := fleet.CAName(a.Directory)
 		switch a.State {
-		case "away":
+		case "unavailable":
 			c.State = fleet.CheckWarn
 			details = append(details, name+" has been unavailable since "+a.Since.Format(time.RFC3339)+": "+a.Problem)
 		case "limited":
@@ -111,7 +111,7 @@ func (m *member) checkCAs() fleet.Check {
 		c.Detail = "no CA is configured (acme.directory)"
 	}
 	if c.State == fleet.CheckWarn {
-		c.Detail += "; existing certificates are still served: see \"CA down\" in the runbook"
+		c.Detail += "; existing certificates are still served: see \"The CA is unavailable\" in the runbook"
 	}
 	return c
 }

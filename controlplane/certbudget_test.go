@@ -31,7 +31,7 @@ func TestCertBudget(t *testing.T) {
 	tx.Commit()
 	got := controlplane.BudgetOf(s, controlplane.ACME{Directory: dir, Limits: controlplane.ACMELimits{Orders: 3, Failures: 2, Certificates: 2}})
 	want := client.CABudget{
-		Directory: dir, State: "away", Since: now, Until: now.Add(time.Minute), Problem: "no service",
+		Directory: dir, State: "unavailable", Since: now, Until: now.Add(time.Minute), Problem: "no service",
 		Orders:  client.Budget{Used: 3, Limit: 3, AvailableAt: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
 		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
 		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.FailureWindow)}}},

@@ -20,9 +20,9 @@ type CAState struct {
 	// RetryAfter is the time until which no requests are sent because the CA was unavailable.
 	RetryAfter time.Time `json:"retry_after,omitzero"`
 	// Backoff is the most recent backoff duration in nanoseconds.
-	Backoff time.Duration `json:"pause,omitempty"`
+	Backoff time.Duration `json:"backoff,omitempty"`
 	// RateLimitedUntil is the time until which no requests are sent because the CA responded with status 429.
-	RateLimitedUntil time.Time `json:"limited,omitzero"`
+	RateLimitedUntil time.Time `json:"rate_limited_until,omitzero"`
 	// Orders is the number of recently submitted orders per time bucket, oldest first.
 	Orders []CAOrderCount `json:"orders,omitempty"`
 	Meta

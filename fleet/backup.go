@@ -17,11 +17,11 @@ type BackupStatus struct {
 	// Member is the leader that takes the backups.
 	Member MemberID `json:"member"`
 	// Destination is the backup location without credentials. It is empty if no backups are scheduled.
-	Destination string `json:"to,omitempty"`
+	Destination string `json:"destination,omitempty"`
 	// IntervalSeconds is the time between backups in seconds.
 	IntervalSeconds int64 `json:"interval_seconds,omitempty"`
 	// Retain is the number of backups to retain.
-	Retain int `json:"keep,omitempty"`
+	Retain int `json:"retain,omitempty"`
 	// Last is the most recent backup, if there is one.
 	Last *Backup `json:"last,omitempty"`
 	// AgeSeconds is the age of the most recent backup in seconds.
@@ -29,7 +29,7 @@ type BackupStatus struct {
 	// Error is the cause of the latest attempt's failure and the next step. It is empty after a success.
 	Error string `json:"error,omitempty"`
 	// Retained is the list of backups at the destination as of the latest attempt, oldest first.
-	Retained []Backup `json:"kept"`
+	Retained []Backup `json:"retained"`
 }
 
 // StaleReason returns why backups need an operator's attention, or "" if they do not.

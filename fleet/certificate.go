@@ -46,7 +46,7 @@ type Challenge struct {
 	CreatedAt time.Time `json:"created_at"`
 	// Exclusion is the set of nodes that did not acknowledge the challenge in time. They are temporarily omitted from
 	// the host's DNS answers.
-	Exclusion *ChallengeExclusion `json:"out,omitempty"`
+	Exclusion *ChallengeExclusion `json:"exclusion,omitempty"`
 }
 
 // ChallengeExclusion omits nodes from the DNS answers for a host until the challenge completes or the exclusion
@@ -111,7 +111,7 @@ type Order struct {
 	// CA is the directory URL of the last CA that was contacted. It is empty before the first attempt.
 	CA string `json:"ca,omitempty"`
 	// FailedValidations is the list of times of recent failed validations, which CAs rate limit per name.
-	FailedValidations []time.Time `json:"failed,omitempty"`
+	FailedValidations []time.Time `json:"failed_validations,omitempty"`
 	Meta
 }
 

@@ -20,9 +20,9 @@ type DataField struct {
 	// Name is the JSON name of the field, prefixed with the names of its parents.
 	Name string `json:"name"`
 	// Description is the meaning of the field.
-	Description string `json:"what"`
+	Description string `json:"description"`
 	// FromRequest reports whether the value is derived from client requests and subject to masking.
-	FromRequest bool `json:"request,omitempty"`
+	FromRequest bool `json:"from_request,omitempty"`
 }
 
 // Data class names.

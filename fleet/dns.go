@@ -39,9 +39,9 @@ type DNSSet struct {
 	Nodes []NodeID `json:"nodes,omitempty"`
 	// Removed is the sorted list of nodes that left the set. Nodes that are not on this list join as soon as they are
 	// healthy.
-	Removed []DNSRemoval `json:"out,omitempty"`
+	Removed []DNSRemoval `json:"removed,omitempty"`
 	// Frozen is set while more than half of the expected nodes are unhealthy. No node is removed from a frozen set.
-	Frozen *DNSFreeze `json:"held,omitempty"`
+	Frozen *DNSFreeze `json:"frozen,omitempty"`
 	Meta
 }
 

@@ -132,7 +132,7 @@ const (
 type EventMessage struct {
 	// Watermark is the sequence number up to which a majority of members has stored this boot's events. The node has
 	// deleted those events, so a member that lacks some must not wait for them.
-	Watermark uint64 `json:"released,omitempty"`
+	Watermark uint64 `json:"watermark,omitempty"`
 	// Event is the published event.
 	Event Event `json:"event"`
 }

@@ -29,7 +29,7 @@ type EventLedger struct {
 	// Surplus is the number of hits in the events beyond the node's count.
 	Surplus uint64 `json:"surplus,omitempty"`
 	// Balanced reports whether there are neither missing nor surplus hits.
-	Balanced bool `json:"balances"`
+	Balanced bool `json:"balanced"`
 	// Explanation is a human-readable summary with next steps.
 	Explanation string `json:"explanation"`
 }
@@ -70,7 +70,7 @@ func (r Report) validateSpooled() error {
 // dropAdvice maps each drop reason to its cause and the next step.
 var dropAdvice = map[string]string{
 	"queue": "events arrived faster than the disk could write them: check the attack volume and the disk throughput",
-	"full":  "the spool was full because members did not accept events: see 'Events are late' in the runbook",
+	"full":  "the spool was full because members did not accept events: see 'Events are delayed or missing' in the runbook",
 	"time":  "members rejected events that were over a day in the future or past retention: correct the node's clock",
 	"disk":  "the disk write failed: free disk space or replace the disk",
 }
@@ -78,7 +78,7 @@ var dropAdvice = map[string]string{
 // Explain sets Balanced and Explanation from the counts.
 func (a *EventLedger) Explain() {
 	a.Balanced = a.Missing == 0 && a.Surplus == 0
-	text := "balances"
+	text := "balanced"
 	switch {
 	case a.Missing > 0:
 		text = fmt.Sprintf("does NOT balance: %d hits are missing for an unknown reason: check for events that members rejected "+
@@ -87,7 +87,7 @@ func (a *EventLedger) Explain() {
 		text = fmt.Sprintf("does NOT balance: the events contain %d more hits than the node counted: two machines may share this node identity", a.Surplus)
 	}
 	if a.Spooled > 0 {
-		text += fmt.Sprintf("; %d are in transit: if this persists, see 'Events are late' in the runbook", a.Spooled)
+		text += fmt.Sprintf("; %d are in transit: if this persists, see 'Events are delayed or missing' in the runbook", a.Spooled)
 	}
 	for _, reason := range []string{"queue", "full", "disk", "time"} {
 		if n := a.Dropped[reason]; n > 0 {

@@ -96,5 +96,5 @@ type DNSFinding struct {
 	Traffic DNSVerdict `json:"traffic"`
 	// OwnershipProven reports whether the host's CNAME or TXT proof contains its unique label. Address records prove
 	// nothing, because all tenants share the edge addresses.
-	OwnershipProven bool `json:"named,omitempty"`
+	OwnershipProven bool `json:"ownership_proven,omitempty"`
 }

@@ -24,7 +24,7 @@ type NodeSystem struct {
 	// Security is the summary of pending security updates.
 	Security PendingUpdates `json:"security,omitzero"`
 	// Other is the summary of all other pending updates.
-	Other PendingUpdates `json:"others,omitzero"`
+	Other PendingUpdates `json:"other,omitzero"`
 	// RebootSince is the time since which installed updates have required a reboot. It is omitted if no reboot is
 	// required.
 	RebootSince time.Time `json:"reboot_since,omitzero"`

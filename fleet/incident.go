@@ -43,7 +43,7 @@ type IncidentEvent struct {
 	// At is the time of the change.
 	At time.Time `json:"at"`
 	// Actor is the user or component that made the change. It is hidden from tenants.
-	Actor string `json:"by,omitempty"`
+	Actor string `json:"actor,omitempty"`
 	// State is the new state.
 	State IncidentState `json:"state"`
 	// Reason is the explanation from the user or the rollout.

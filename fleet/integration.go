@@ -34,7 +34,7 @@ type IntegrationSpec struct {
 	// Format is the event format: json, cef, ecs, ocsf, otlp or text. The default depends on the kind.
 	Format EventFormat `json:"format,omitempty" enum:",json,cef,ecs,ocsf,otlp,text" doc:"event format, see docs/integrations.md; the default depends on the kind"`
 	// NDJSON reports whether a webhook receives newline-delimited JSON instead of an array.
-	NDJSON bool `json:"lines,omitempty" doc:"send newline-delimited JSON instead of an array (webhooks only)"`
+	NDJSON bool `json:"ndjson,omitempty" doc:"send newline-delimited JSON instead of an array (webhooks only)"`
 	// CA is the PEM-encoded CA bundle for verifying the receiver. The default is the member's trust store.
 	CA string `json:"ca,omitempty" maxLength:"16384" doc:"PEM-encoded CA bundle for verifying the receiver; default is the member's trust store"`
 	// Types is the list of attack types to send. Empty means all types.

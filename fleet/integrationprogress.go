@@ -56,7 +56,7 @@ type Delivery struct {
 	// Reason is the cause of the failure. It never includes content from the receiver's response.
 	Reason string `json:"reason,omitempty"`
 	// DurationMS is the duration of the last attempt in milliseconds.
-	DurationMS int64 `json:"took_ms"`
+	DurationMS int64 `json:"duration_ms"`
 	// Replay reports whether the batch is part of a replay.
 	Replay bool `json:"replay,omitempty"`
 }
@@ -104,7 +104,7 @@ type IntegrationHealth struct {
 	RetryAt time.Time `json:"retry_at,omitzero"`
 	// RetryBatchSize is the number of events that the retried batch is selected from. It lets a new leader resend the
 	// same batch under the same ID.
-	RetryBatchSize int `json:"retry,omitempty"`
+	RetryBatchSize int `json:"retry_batch_size,omitempty"`
 	// Stopped is set if the leader suspended delivery.
 	Stopped *IntegrationStop `json:"stopped,omitempty"`
 }
@@ -126,7 +126,7 @@ type IntegrationProgress struct {
 	// Deliveries is the list of the last 20 (MaxDeliveries) deliveries, oldest first.
 	Deliveries []Delivery `json:"deliveries,omitempty"`
 	// Cursors is the list of delivery positions, sorted by node and boot.
-	Cursors []IntegrationCursor `json:"marks,omitempty"`
+	Cursors []IntegrationCursor `json:"cursors,omitempty"`
 }
 
 // IntegrationAdvance is an incremental update to an IntegrationProgress.
@@ -144,7 +144,7 @@ type IntegrationAdvance struct {
 	// Deliveries is the list of deliveries to append. Each replaces any earlier delivery with the same ID.
 	Deliveries []Delivery `json:"deliveries,omitempty"`
 	// Cursors is the list of cursors that advanced.
-	Cursors []IntegrationCursor `json:"marks,omitempty"`
+	Cursors []IntegrationCursor `json:"cursors,omitempty"`
 }
 
 // Advance returns p with the update a applied at now. Cursors never move backward.

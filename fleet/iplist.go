@@ -59,7 +59,7 @@ type ListEntry struct {
 	// Reason is the justification for the entry.
 	Reason string `json:"reason,omitempty"`
 	// CreatedBy is the actor that added the entry.
-	CreatedBy string `json:"by"`
+	CreatedBy string `json:"created_by"`
 	// Trigger is the trigger that added the entry, if any.
 	Trigger TriggerID `json:"trigger,omitempty"`
 	Meta
@@ -173,7 +173,7 @@ type Feed struct {
 	// Reason is the justification for the feed.
 	Reason string `json:"reason,omitempty"`
 	// CreatedBy is the actor that imported the feed.
-	CreatedBy string `json:"by"`
+	CreatedBy string `json:"created_by"`
 	// Prefixes is the number of address prefixes in the feed.
 	Prefixes int `json:"prefixes"`
 	// Bytes is the total size of the chunks.

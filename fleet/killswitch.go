@@ -49,7 +49,7 @@ type KillSwitch struct {
 	// Reason is the justification for the switch.
 	Reason string `json:"reason"`
 	// CreatedBy is the actor that activated the switch.
-	CreatedBy string `json:"by"`
+	CreatedBy string `json:"created_by"`
 	// ExpiresAt is when the switch is deactivated automatically.
 	ExpiresAt time.Time `json:"expires_at"`
 	Meta

@@ -40,7 +40,7 @@ type GroupRuleset struct {
 	// Canary is the release that a rollout has deployed to part of the group.
 	Canary *RulesetCanary `json:"canary,omitempty"`
 	// RollbackReason is the reason why the last canary release was rolled back.
-	RollbackReason string `json:"ended,omitempty"`
+	RollbackReason string `json:"rollback_reason,omitempty"`
 }
 
 // RulesetCanary is a managed rules release that a rollout has deployed to some nodes of a group.

@@ -83,9 +83,9 @@ type NodeObserved struct {
 	// Manifests is the last applied or rejected manifest of each kind.
 	Manifests []ManifestReport `json:"manifests,omitempty"`
 	// Rejected is the list of tenant bundles that the node rejected.
-	Rejected []BundleRejection `json:"refused,omitempty"`
+	Rejected []BundleRejection `json:"rejected,omitempty"`
 	// Supervisor is the supervisor's report on binaries and the operating system, if the node has a supervisor.
-	Supervisor *SupervisorReport `json:"host,omitempty"`
+	Supervisor *SupervisorReport `json:"supervisor,omitempty"`
 }
 
 // Manifest returns the report for manifests of kind k.

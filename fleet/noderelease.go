@@ -19,7 +19,7 @@ type NodeRelease struct {
 	Version string `json:"version"`
 	// UpgradesFrom is the list of versions that can upgrade directly to this release. MAJOR.MINOR.* matches a whole
 	// series. Other versions need an intermediate upgrade.
-	UpgradesFrom []string `json:"edges,omitempty"`
+	UpgradesFrom []string `json:"upgrades_from,omitempty"`
 	// Binaries is the set of binaries by platform, such as linux/amd64.
 	Binaries map[string]Binaries `json:"binaries"`
 	// Attachments is the set of informational files by name, such as sbom.json and provenance.json.
@@ -212,7 +212,7 @@ type SignedAssignment struct {
 // SupervisorReport is a supervisor's report on the node's binaries and operating system.
 type SupervisorReport struct {
 	// Version is the version of the supervisor.
-	Version string `json:"supervisor"`
+	Version string `json:"version"`
 	// Platform is the operating system and architecture, such as linux/amd64.
 	Platform string `json:"platform"`
 	// Release is the committed release version. It is empty if the node runs its originally installed binary.

@@ -25,7 +25,7 @@ type NodeRollout struct {
 	// Owner is the party that owns the node updates and started the rollout. Empty means the vendor.
 	Owner Party `json:"owner,omitempty"`
 	// CreatedBy is the actor that started the rollout.
-	CreatedBy string `json:"by,omitempty"`
+	CreatedBy string `json:"created_by,omitempty"`
 	// Reason is the justification for the rollout.
 	Reason string `json:"reason,omitempty"`
 	// IgnoredFindings is the list of the release's critical findings that were open at the start and overridden.
@@ -97,19 +97,19 @@ type RolloutProgress struct {
 	// Wave is the index of the current wave. Wave 0 is the canary.
 	Wave int `json:"wave"`
 	// BakeUntil is the end of the current wave's bake. It is omitted while the wave's nodes are switching.
-	BakeUntil time.Time `json:"bake,omitzero"`
+	BakeUntil time.Time `json:"bake_until,omitzero"`
 	// LastEvaluatedAt is when a leader last evaluated the wave. Gaps in evaluation extend the bake.
 	LastEvaluatedAt time.Time `json:"last_evaluated_at,omitzero"`
 	// ClearSince is the time since which the cause of a freeze has been absent.
 	ClearSince time.Time `json:"clear_since,omitzero"`
 	// StalledSince is the time since which no node of the wave could switch because other nodes are out of service.
-	StalledSince time.Time `json:"stalled,omitzero"`
+	StalledSince time.Time `json:"stalled_since,omitzero"`
 	// Promoted is the number of waves that an operator promoted without a verdict.
 	Promoted int `json:"promoted,omitempty"`
 	// RollbackTo is the rollback target. It is set when a rollback starts.
-	RollbackTo *ListedRelease `json:"rollback,omitempty"`
+	RollbackTo *ListedRelease `json:"rollback_to,omitempty"`
 	// Baseline is the sum of the workers' health metrics before they received the release.
-	Baseline HealthMetrics `json:"before,omitzero"`
+	Baseline HealthMetrics `json:"baseline,omitzero"`
 }
 
 // NodeRolloutState is the state of a rollout.
@@ -214,11 +214,11 @@ type NodeUpdate struct {
 	// Rollback reports whether the node is rolling back. If so, the state describes the rollback.
 	Rollback bool `json:"rollback,omitempty"`
 	// Assignment is the version of the node's current assignment.
-	Assignment Version `json:"order,omitzero"`
+	Assignment Version `json:"assignment,omitzero"`
 	// LeaseExpires is the deadline for the node to start switching.
-	LeaseExpires time.Time `json:"lease,omitzero"`
+	LeaseExpires time.Time `json:"lease_expires,omitzero"`
 	// LeaseCount is the number of leases granted to the node.
-	LeaseCount int `json:"leases,omitempty"`
+	LeaseCount int `json:"lease_count,omitempty"`
 }
 
 // NodeUpdateState is the state of a node update.

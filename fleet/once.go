@@ -24,7 +24,7 @@ type IdempotencyRecord struct {
 	// Key is the idempotency key.
 	Key string `json:"key"`
 	// RequestDigest is the hex-encoded SHA-256 of the request.
-	RequestDigest string `json:"request"`
+	RequestDigest string `json:"request_digest"`
 	// Response is the returned object without any secrets. It is empty if there was no response body.
 	Response json.RawMessage `json:"response,omitempty"`
 	// ResponseDigest is the hex-encoded SHA-256 of the response.

@@ -11,7 +11,7 @@ type PatchPlan struct {
 	// Name is the identifier of the plan.
 	Name string `json:"name"`
 	// Description is the purpose of the plan, such as the vulnerabilities that it fixes.
-	Description string `json:"for"`
+	Description string `json:"description"`
 	// OS is the target operating system release as nodes report it, such as "debian 12".
 	OS string `json:"os"`
 	// Packages is the exact list of packages to install. Packages already at that version or newer are skipped.
@@ -101,7 +101,7 @@ type PatchReport struct {
 	Reason string `json:"reason,omitempty"`
 	// Assignment is the version of the assignment that requested the plan. It is omitted if the plan was applied
 	// manually.
-	Assignment Version `json:"order,omitzero"`
+	Assignment Version `json:"assignment,omitzero"`
 }
 
 // Validate checks the fields of r that are stored in the replicated state.

@@ -172,7 +172,7 @@ type Release struct {
 	// Size is the size of the content in bytes.
 	Size int64 `json:"size"`
 	// UpgradesFrom is the list of versions that can upgrade to this release. Empty means that only new nodes accept it.
-	UpgradesFrom []string `json:"edges,omitempty"`
+	UpgradesFrom []string `json:"upgrades_from,omitempty"`
 }
 
 // SignedRelease is a release statement with its signatures. Package release signs and verifies it.

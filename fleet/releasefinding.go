@@ -20,7 +20,7 @@ type ReleaseFinding struct {
 	// ClosedAt is when the finding was dismissed or remediated. It is omitted while the finding is open.
 	ClosedAt time.Time `json:"closed_at,omitzero"`
 	// CloseReason is the justification for closing the finding.
-	CloseReason string `json:"closed,omitempty"`
+	CloseReason string `json:"close_reason,omitempty"`
 	Meta
 }
 

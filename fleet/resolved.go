@@ -35,7 +35,7 @@ type ResolvedOrigin struct {
 	// Instances is the sorted list of servers that receive requests.
 	Instances []Origin `json:"instances"`
 	// Rejected is the list of healthy instances that are not allowed as origins.
-	Rejected []RejectedInstance `json:"refused,omitempty"`
+	Rejected []RejectedInstance `json:"rejected,omitempty"`
 	// Condition is true if the instances match the Consul catalog.
 	Condition Condition `json:"condition"`
 }

@@ -75,7 +75,7 @@ type Revocation struct {
 	// Reason is key_compromise, superseded, cessation_of_operation or unspecified.
 	Reason RevocationReason `json:"reason"`
 	// Immediate reports whether the certificate is revoked without waiting for a replacement.
-	Immediate bool `json:"now,omitempty"`
+	Immediate bool `json:"immediate,omitempty"`
 
 	// State is waiting or revoked.
 	State RevocationState `json:"state"`

@@ -115,13 +115,13 @@ type Freeze struct {
 	// Reason is the justification for the freeze.
 	Reason string `json:"reason"`
 	// CreatedBy is the actor that created the freeze.
-	CreatedBy string `json:"by,omitempty"`
+	CreatedBy string `json:"created_by,omitempty"`
 	// Except is a binary release version that may still be deployed, which pins the group to that version.
 	Except string `json:"except,omitempty"`
 	// Only is the single binary release version to hold. Empty holds all rollouts.
 	Only string `json:"only,omitempty"`
 	// AllowEmergency reports whether emergency rollouts may proceed.
-	AllowEmergency bool `json:"emergency,omitempty"`
+	AllowEmergency bool `json:"allow_emergency,omitempty"`
 	// Expires is when the freeze ends.
 	Expires time.Time `json:"expires"`
 	Meta

@@ -129,9 +129,9 @@ type Report struct {
 	Spooled []SpoolTotal `json:"spooled,omitempty"`
 	// Rejected is the list of tenant bundles that the node rejected, at most 16 (MaxRejectedBundles). Those tenants
 	// keep their previous bundles.
-	Rejected []BundleRejection `json:"refused,omitempty"`
+	Rejected []BundleRejection `json:"rejected,omitempty"`
 	// Supervisor is the supervisor's report on binaries and the operating system.
-	Supervisor *SupervisorReport `json:"host,omitempty"`
+	Supervisor *SupervisorReport `json:"supervisor,omitempty"`
 	// HealthMetrics is the worker's counters and resource usage.
 	HealthMetrics *HealthMetrics `json:"health_metrics,omitempty"`
 	// Format is the newest bundle format that the node supports.
@@ -219,14 +219,14 @@ func (r Report) Validate() error {
 		}
 	}
 	if len(r.Manifests) > len(ManifestKinds) {
-		return NewError(ErrTooLarge, "heads", "%d manifests are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
+		return NewError(ErrTooLarge, "manifests", "%d manifests are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
 	}
 	for i, h := range r.Manifests {
 		if err := h.Kind.Validate(); err != nil {
 			return err
 		}
 		if slices.ContainsFunc(r.Manifests[:i], func(o ManifestReport) bool { return o.Kind == h.Kind }) {
-			return Invalid("heads", "two manifests of kind %s are reported", h.Kind)
+			return Invalid("manifests", "two manifests of kind %s are reported", h.Kind)
 		}
 		if len(h.Root) > maxReason || len(h.Reason) > maxReason {
 			return NewError(ErrTooLarge, "reason", "the root has %d bytes and the reason %d; the limit is %d", len(h.Root), len(h.Reason), maxReason)
@@ -268,10 +268,10 @@ type TenantCounters struct {
 	Panics uint64 `json:"panics,omitempty"`
 	// LockedOutHost is a host for which all clients are blocked since this canary node applied the tenant's last
 	// change.
-	LockedOutHost HostName `json:"closed,omitempty"`
+	LockedOutHost HostName `json:"locked_out_host,omitempty"`
 	// LockedOutClients is the number of that host's clients with a blocked request that the previous rules would have
 	// allowed.
-	LockedOutClients int `json:"locked_out,omitempty"`
+	LockedOutClients int `json:"locked_out_clients,omitempty"`
 }
 
 // EventAck confirms that a member has durably stored a prefix of a node's events. The node deletes an event once a
@@ -358,7 +358,7 @@ type HostConfig struct {
 	// Forwarding is the configuration of load balancing, health checks and proxy limits.
 	Forwarding Forwarding `json:"forwarding,omitzero"`
 	// PlainHTTP reports whether HTTP is served without a redirect because another CDN terminates TLS.
-	PlainHTTP bool `json:"plain,omitempty"`
+	PlainHTTP bool `json:"plain_http,omitempty"`
 	// Contested reports whether the host is unproven and another tenant claims an overlapping name.
 	Contested bool `json:"contested,omitempty"`
 	// FailPolicy is the handling of requests that could not be fully inspected.

@@ -75,7 +75,7 @@ type TenantRollout struct {
 	// Canary is the content that the canary runs.
 	Canary *TenantContent `json:"canary,omitempty"`
 	// ChangedIndex is the Raft index of the tenant's last change.
-	ChangedIndex uint64 `json:"changed,omitempty"`
+	ChangedIndex uint64 `json:"changed_index,omitempty"`
 	// Quarantine is set while an operator pins the nodes to the stable content.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 	Meta
@@ -86,7 +86,7 @@ type Quarantine struct {
 	// Reason is the operator's justification.
 	Reason string `json:"reason"`
 	// CreatedBy is the actor that imposed the quarantine.
-	CreatedBy string `json:"by"`
+	CreatedBy string `json:"created_by"`
 	// At is when the quarantine began.
 	At time.Time `json:"at"`
 }

@@ -157,7 +157,7 @@ var raftMetrics = []Metric{
 
 // wafMetrics are those of an edge node's rule engine.
 var wafMetrics = []Metric{
-	{Name: "edgefleet_waf_verdicts_total", Kind: KindCounter, Unit: "1", Description: "Requests by verdict: clean, experimental, monitored, blocked, or unjudged because the engine failed.", Labels: []string{"verdict", "tenant"}},
+	{Name: "edgefleet_waf_verdicts_total", Kind: KindCounter, Unit: "1", Description: "Requests by verdict: clean, experimental, monitored, blocked, or uninspected because the engine failed.", Labels: []string{"verdict", "tenant"}},
 	{Name: "edgefleet_waf_errors_total", Kind: KindCounter, Unit: "1", Description: "Failures of the rule engine, which are fenced to one request, by reason.", Labels: []string{"reason", "tenant"}},
 	{Name: "edgefleet_waf_queued_inspections", Kind: KindGauge, Unit: "1", Description: "Inspections that wait for a slot."},
 	{Name: "edgefleet_waf_reserved_bytes", Kind: KindGauge, Unit: "By", Description: "Memory reserved for requests that are buffered or queued for inspection."},

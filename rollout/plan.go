@@ -34,7 +34,7 @@ type Plan struct {
 	// Waves are the policy's waves that have at least one node.
 	Waves []fleet.WaveSpec `json:"waves"`
 	// Skipped lists the nodes that do not get the release.
-	Skipped []SkippedNode `json:"left,omitempty"`
+	Skipped []SkippedNode `json:"skipped,omitempty"`
 	// Blockers are the reasons that the rollout cannot start.
 	Blockers []string `json:"blockers,omitempty"`
 	// ExpectedSeconds is the estimated duration without holds.

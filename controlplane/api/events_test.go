@@ -146,7 +146,7 @@ func TestEventLedger(t *testing.T) {
 		f.at(0, token).call("GET", path+query, nil).want(200).into(&p)
 		return p.Items
 	}
-	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balanced || got[0].Explanation != "balances" || got[1].Node != "n2" {
+	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balanced || got[0].Explanation != "balanced" || got[1].Node != "n2" {
 		t.Errorf("%+v", got)
 	}
 	if got := read(red, "?node=n2"); len(got) != 1 {

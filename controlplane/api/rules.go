@@ -167,7 +167,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 	kind := fleet.ManifestKind(in.Kind)
 	h, ok := v.Manifest(t.Spec.Group, kind)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "head", "group %s has no %s yet", t.Spec.Group, kind)
+		return nil, fleet.NewError(fleet.ErrNotFound, "manifest", "group %s has no %s yet", t.Spec.Group, kind)
 	}
 	s := client.RulesetStatus{Group: h.Group, Kind: kind, Version: h.Version, Root: h.Root, Committed: h.UpdatedAt}
 	if a.o.Library != nil {

@@ -30,7 +30,7 @@ type (
 	// CertificateRevoke is the request to revoke a certificate at its CA.
 	CertificateRevoke struct {
 		Cause     fleet.RevocationReason `json:"cause,omitempty" enum:"key_compromise,superseded,cessation_of_operation,unspecified" doc:"Revocation reason that the CA publishes. Defaults to key_compromise."`
-		Immediate bool                   `json:"now,omitempty" doc:"Revoke immediately instead of after the replacement is deployed. Clients may see TLS errors in the meantime."`
+		Immediate bool                   `json:"immediate,omitempty" doc:"Revoke immediately instead of after the replacement is deployed. Clients may see TLS errors in the meantime."`
 	}
 )
 
@@ -48,7 +48,7 @@ type (
 		// Directory is the CA's ACME directory URL.
 		Directory string `json:"directory"`
 		// State is the CA's status: available, rate-limited or unreachable.
-		State string `json:"state" enum:"ok,limited,away"`
+		State string `json:"state" enum:"ok,limited,unavailable"`
 		// Since is the time at which the CA became unreachable.
 		Since time.Time `json:"since,omitzero"`
 		// Until is the time of the next attempt.

@@ -70,7 +70,7 @@ type (
 		// Certificate is the client certificate that nodes present to the origin, if any.
 		Certificate *fleet.OriginCert `json:"client_certificate,omitempty"`
 		// Outages is the list of nodes that consider the origin, or an instance of its service, unhealthy.
-		Outages []OriginOutage `json:"out,omitempty"`
+		Outages []OriginOutage `json:"outages,omitempty"`
 	}
 	// OriginOutage is an origin server that a node has taken out of rotation.
 	OriginOutage struct {

@@ -53,7 +53,7 @@ type (
 		// Reason is the cause of a failure.
 		Reason string `json:"reason,omitempty"`
 		// DurationMS is the duration of the attempt in milliseconds.
-		DurationMS int64 `json:"took_ms"`
+		DurationMS int64 `json:"duration_ms"`
 	}
 	// ReplayRequest is the request to resend past events, selected by time range or by an earlier delivery.
 	ReplayRequest struct {

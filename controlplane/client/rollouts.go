@@ -59,10 +59,10 @@ type (
 		Waves []fleet.WaveSpec `json:"waves"`
 		// NodeUpdates is the list of planned node updates.
 		NodeUpdates     []RolloutNodeUpdate `json:"node_updates"`
-		Skipped         []SkippedNode       `json:"left,omitempty" doc:"Nodes that will not receive the release."`
+		Skipped         []SkippedNode       `json:"skipped,omitempty" doc:"Nodes that will not receive the release."`
 		Blockers        []string            `json:"blockers,omitempty" doc:"Reasons why the rollout cannot start."`
 		WaitingFor      string              `json:"waiting_for,omitempty" doc:"Condition that the rollout would currently wait for."`
-		RollbackTo      string              `json:"rollback,omitempty" doc:"Version that a rollback would restore."`
+		RollbackTo      string              `json:"rollback_to,omitempty" doc:"Version that a rollback would restore."`
 		ExpectedSeconds int                 `json:"expected_seconds" doc:"Expected duration in seconds, excluding holds."`
 	}
 	// SkippedNode is a node that a rollout excludes.

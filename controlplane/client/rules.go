@@ -119,7 +119,7 @@ type (
 		// Time is the time of the change.
 		Time time.Time `json:"time"`
 		// Actor is the actor who made the change.
-		Actor string `json:"by"`
+		Actor string `json:"actor"`
 		// Reason is the reason given for the change.
 		Reason string `json:"reason,omitempty"`
 		// Added is the list of created rules.

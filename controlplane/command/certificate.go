@@ -32,7 +32,7 @@ type (
 		Tenant     fleet.TenantID         `json:"tenant"`
 		Generation uint64                 `json:"generation"`
 		Reason     fleet.RevocationReason `json:"reason"`
-		Immediate  bool                   `json:"now,omitempty"`
+		Immediate  bool                   `json:"immediate,omitempty"`
 	}
 	// RevocationPut records the outcome of a revocation attempt. If Delete is set, it deletes the record of an expired
 	// certificate instead.
@@ -42,7 +42,7 @@ type (
 		Attempts    int       `json:"attempts,omitempty"`
 		NextAttempt time.Time `json:"next_attempt,omitzero"`
 		Problem     string    `json:"problem,omitempty"`
-		Delete      bool      `json:"delete_key,omitempty"`
+		Delete      bool      `json:"delete,omitempty"`
 	}
 )
 

@@ -34,11 +34,11 @@ type (
 	// is a fleet.ChangeStatus.
 	TenantQuarantine struct {
 		Tenant fleet.TenantID `json:"tenant"`
-		Lift   bool           `json:"release,omitempty"`
+		Lift   bool           `json:"lift,omitempty"`
 	}
 	// KillSwitchPut activates a kill switch. The result is a fleet.KillSwitch.
 	KillSwitchPut struct {
-		Kind      fleet.KillSwitchType `json:"what"`
+		Kind      fleet.KillSwitchType `json:"kind"`
 		Value     string               `json:"value,omitempty"`
 		Tenant    fleet.TenantID       `json:"tenant,omitempty"`
 		ExpiresAt time.Time            `json:"expires_at"`
@@ -76,7 +76,7 @@ type (
 		Supersede bool `json:"supersede,omitempty"`
 		// IgnoreFindings starts the rollout even if the release has open critical findings. The header must give a
 		// reason.
-		IgnoreFindings bool `json:"ignored_findings,omitempty"`
+		IgnoreFindings bool `json:"ignore_findings,omitempty"`
 	}
 	// NodeRolloutAdvance applies a change to a rollout and stores the resulting node assignments. The result is a
 	// fleet.NodeRollout without its nodes.

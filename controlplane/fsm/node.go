@@ -125,12 +125,12 @@ func (p *processor) manifestsAdvance(b *command.ManifestsAdvance) error {
 			next = before.Next()
 		}
 		if a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "head", "manifest %s of group %s is at generation %d, so the next is %d, not %d",
+			return fleet.NewError(fleet.ErrStale, "manifest", "manifest %s of group %s is at generation %d, so the next is %d, not %d",
 				a.Kind, a.Group, before.Version.Generation, next.Generation, a.Version.Generation)
 		}
 		h := fleet.GroupManifest{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}
 		p.tx.PutManifest(h)
-		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", orNil(before, ok), h); err != nil {
+		if err := p.audit(b, "manifest/"+string(a.Group)+"/"+string(a.Kind), "", orNil(before, ok), h); err != nil {
 			return err
 		}
 	}

@@ -100,13 +100,13 @@ func TestManifestsAdvance(t *testing.T) {
 		b.Manifests[2].Version.Generation = 7
 	})
 	runCases(t, []testCase{
-		{name: "advance", when: advanceManifest(fleet.ManifestConfig, 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
+		{name: "advance", when: advanceManifest(fleet.ManifestConfig, 2), object: "manifest/default/config", then: func(t *testing.T, v *state.View) {
 			if h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig); h.Version != (fleet.Version{Incarnation: 1, Generation: 2}) || h.Root != fleet.DigestOf([]byte{2}) {
 				t.Errorf("%+v", h)
 			}
 		}},
 		{name: "one audit entry per manifest", when: several, entries: 3},
-		{name: "first generation", when: advanceManifest(fleet.ManifestCerts, 1), object: "head/default/certs"},
+		{name: "first generation", when: advanceManifest(fleet.ManifestCerts, 1), object: "manifest/default/certs"},
 		{name: "first generation is not 1", when: advanceManifest(fleet.ManifestCerts, 2), wantErr: fleet.ErrStale, errContains: "the next is 1, not 2"},
 		{name: "same generation", when: advanceManifest(fleet.ManifestConfig, 1), wantErr: fleet.ErrStale, errContains: "the next is 2, not 1"},
 		{name: "skipped generation", when: advanceManifest(fleet.ManifestConfig, 3), wantErr: fleet.ErrStale},

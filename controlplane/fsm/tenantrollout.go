@@ -224,7 +224,7 @@ func (p *processor) canaryManifestsAdvance(b *command.CanaryManifestsAdvance) er
 		}
 		h, ok := p.tx.Manifest(a.Group, a.Kind)
 		if next := h.Next(); !ok || a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "head", "canary manifest %s of group %s has generation %d, but the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
+			return fleet.NewError(fleet.ErrStale, "manifest", "canary manifest %s of group %s has generation %d, but the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
 		}
 		if _, err := p.activeNode(a.Node); err != nil {
 			return err
@@ -232,7 +232,7 @@ func (p *processor) canaryManifestsAdvance(b *command.CanaryManifestsAdvance) er
 		before := h
 		h.Canary = &fleet.CanaryManifest{Node: a.Node, Version: a.Version, Root: a.Root}
 		p.tx.PutManifest(h)
-		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", before, h); err != nil {
+		if err := p.audit(b, "manifest/"+string(a.Group)+"/"+string(a.Kind), "", before, h); err != nil {
 			return err
 		}
 	}

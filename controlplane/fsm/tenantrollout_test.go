@@ -125,14 +125,14 @@ func TestTenantRollout_Commands(t *testing.T) {
 		{name: "quarantine unknown tenant", when: command.TenantQuarantine{Tenant: "gamma"}, wantErr: fleet.ErrNotFound},
 		{name: "quarantine twice", given: []command.Body{command.TenantQuarantine{Tenant: "acme"}}, when: command.TenantQuarantine{Tenant: "acme"}, wantErr: fleet.ErrConflict, errContains: "test"},
 		{name: "lift without quarantine", when: command.TenantQuarantine{Tenant: "acme", Lift: true}, wantErr: fleet.ErrConflict},
-		{name: "canary manifest uses next generation", when: advanceCanary("n1", 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
+		{name: "canary manifest uses next generation", when: advanceCanary("n1", 2), object: "manifest/default/config", then: func(t *testing.T, v *state.View) {
 			h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig)
 			if version, _ := h.For("n1"); h.Version.Generation != 1 || version.Generation != 2 {
 				t.Errorf("%+v", h)
 			}
 		}},
 		{name: "group manifest skips canary generation", given: []command.Body{advanceCanary("n1", 2)}, when: advanceManifest(fleet.ManifestConfig, 2), wantErr: fleet.ErrStale, errContains: "the next is 3"},
-		{name: "group manifest clears canary manifest", given: []command.Body{advanceCanary("n1", 2)}, when: advanceManifest(fleet.ManifestConfig, 3), object: "head/default/config", then: func(t *testing.T, v *state.View) {
+		{name: "group manifest clears canary manifest", given: []command.Body{advanceCanary("n1", 2)}, when: advanceManifest(fleet.ManifestConfig, 3), object: "manifest/default/config", then: func(t *testing.T, v *state.View) {
 			if h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig); h.Canary != nil {
 				t.Errorf("%+v", h.Canary)
 			}

@@ -108,7 +108,7 @@ const (
 	Access          Table = "access"
 	Approvals       Table = "approvals"
 	Audit           Table = "audit"
-	IdempotencyKeys Table = "keys"
+	IdempotencyKeys Table = "idempotency_keys"
 	Origins         Table = "origins"
 	// AuditSegments holds the metadata of archived segments, and AuditCheckpoints the checkpoints signed after the last
 	// segment.

@@ -60,9 +60,9 @@ func (s Socket) FD() (fd int, err error) {
 
 // Command is a message from the supervisor to a worker.
 type Command struct {
-	Action Action `json:"do,omitempty"`
+	Action Action `json:"action,omitempty"`
 	// Report is the supervisor's report for the control plane. It is sent whenever it changes.
-	Report *fleet.SupervisorReport `json:"host,omitempty"`
+	Report *fleet.SupervisorReport `json:"report,omitempty"`
 }
 
 // Action is the action that a Command requests.
@@ -86,10 +86,10 @@ type Message struct {
 	// Ready reports that the worker has loaded its state and can accept clients.
 	Ready bool `json:"ready,omitempty"`
 	// Paused acknowledges ActionPause.
-	Paused bool `json:"held,omitempty"`
+	Paused bool `json:"paused,omitempty"`
 	// Relayed contains the latest assignment and incarnation from the control plane, if any. It is sent for every
 	// member response, so the supervisor knows whether the worker can reach a member.
-	Relayed *fleet.ManifestSet `json:"last_manifests,omitempty"`
+	Relayed *fleet.ManifestSet `json:"relayed,omitempty"`
 }
 
 // Child is the supervisor's handle for a started worker.

@@ -55,7 +55,7 @@ type journal struct {
 	Since  time.Time        `json:"since"`
 	Reason string           `json:"reason,omitempty"`
 	// AssignmentVersion is copied from the Request. It is zero if an operator started the plan.
-	AssignmentVersion fleet.Version `json:"order,omitzero"`
+	AssignmentVersion fleet.Version `json:"assignment_version,omitzero"`
 	// Done lists the last fleet.MaxPlans fully applied plans.
 	Done []string `json:"done,omitempty"`
 	// Boot is the kernel boot ID when the reboot was requested. A different ID means that the reboot happened.

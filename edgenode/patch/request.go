@@ -21,7 +21,7 @@ type Request struct {
 	Plan   string       `json:"plan"`
 	Digest fleet.Digest `json:"digest"`
 	// AssignmentVersion lets the service skip requests that it has already processed.
-	AssignmentVersion fleet.Version `json:"order"`
+	AssignmentVersion fleet.Version `json:"assignment_version"`
 	// Expires is the deadline for starting the plan.
 	Expires time.Time `json:"expires"`
 }

@@ -212,7 +212,7 @@ func classifyOriginError(err error) (reason string, status int) {
 	case errors.Is(err, errBusy):
 		return "busy", http.StatusServiceUnavailable
 	case errors.Is(err, fleet.ErrInvalid):
-		return "refused_address", http.StatusBadGateway
+		return "forbidden_address", http.StatusBadGateway
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "timeout", http.StatusGatewayTimeout
 	case errors.As(err, &dns):

@@ -111,13 +111,13 @@ func TestPool_ClassifiesFailures(t *testing.T) {
 		"connection refused":            {closedPort(t), 502, "dial"},
 		"an unknown name":               {fleet.Endpoint{Scheme: "http", Host: "nobody.invalid", Port: 80}, 502, "dns"},
 		"another name's certificate":    {tlsOrigin(t, hello, "other.example.net"), 502, "tls"},
-		"a private address":             {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "refused_address"},
-		"a metadata address":            {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "refused_address"},
-		"a mapped private address":      {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "refused_address"},
+		"a private address":             {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "forbidden_address"},
+		"a metadata address":            {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "forbidden_address"},
+		"a mapped private address":      {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "forbidden_address"},
 		"non-HTTP response":             {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
 		"response timeout":              {unresponsive(t, "http"), 504, "timeout"},
 		"handshake timeout":             {unresponsive(t, "https"), 504, "timeout"},
-		"an address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "refused_address"},
+		"an address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "forbidden_address"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, _ *state.Host) {

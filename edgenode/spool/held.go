@@ -147,7 +147,7 @@ func (s *Spool) flushAggregates(ctx context.Context, final bool) {
 
 // checkpoint is the payload of a record with sequence number 0. It stores the current counts of an aggregate.
 type checkpoint struct {
-	ID uint64 `json:"held"`
+	ID uint64 `json:"id"`
 	// Event is set if the segment does not contain the event yet. Its total is the tenant's running total for the day.
 	Event   *fleet.Event      `json:"event,omitempty"`
 	Reason  Reason            `json:"reason,omitempty"`

@@ -19,7 +19,7 @@ import (
 
 // Layout of Options.Dir: the current and previous manifests files, and a directory of blobs named by digest.
 const (
-	manifestsFile = "heads.json"
+	manifestsFile = "manifests.json"
 	previousFile  = "heads.previous.json"
 	blobsDir      = "blobs"
 	diskFormat    = 1
@@ -50,7 +50,7 @@ type recordKind struct {
 	Current  fleet.SignedManifest  `json:"current"`
 	Previous *fleet.SignedManifest `json:"previous,omitempty"`
 	// Substitutes are the bundles that run in place of rejected bundles.
-	Substitutes map[fleet.TenantID]fleet.Digest `json:"kept,omitempty"`
+	Substitutes map[fleet.TenantID]fleet.Digest `json:"substitutes,omitempty"`
 }
 
 // disk reads and writes the state directory. Its contents are untrusted, so callers must verify signatures and digests.
@@ -86,10 +86,10 @@ func (d *disk) read(name string) (record, error) {
 	}
 	var r record
 	if err := fleet.DecodeStrict(b, &r); err != nil {
-		return record{}, fleet.NewError(fleet.ErrCorrupt, "heads", "%s is corrupt: %v", name, err)
+		return record{}, fleet.NewError(fleet.ErrCorrupt, "manifests", "%s is corrupt: %v", name, err)
 	}
 	if r.Format != diskFormat {
-		return record{}, fleet.NewError(fleet.ErrCorrupt, "heads", "%s has format %d; this version reads %d", name, r.Format, diskFormat)
+		return record{}, fleet.NewError(fleet.ErrCorrupt, "manifests", "%s has format %d; this version reads %d", name, r.Format, diskFormat)
 	}
 	for _, b := range r.Blobs {
 		d.addInline(fleet.DigestOf(b), b, maxManifestsFile)

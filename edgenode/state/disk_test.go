@@ -46,7 +46,7 @@ func TestSmallBlobsAreInTheHeadsFileUntilTheyAreMany(t *testing.T) {
 		tenants[id] = hosts(id, names...)
 		c.apply(e, nil, c.head(fleet.ManifestConfig, uint64(g), tenants))
 		files, _ := filepath.Glob(filepath.Join(dir, "blobs", "*"))
-		if info, err := os.Stat(filepath.Join(dir, "heads.json")); err != nil || info.Size() > 100<<10 || g <= 2 && len(files) > 0 {
+		if info, err := os.Stat(filepath.Join(dir, "manifests.json")); err != nil || info.Size() > 100<<10 || g <= 2 && len(files) > 0 {
 			t.Fatalf("generation %d: %d files beside %v, %v", g, len(files), info, err)
 		}
 		// A restart finds it, and the one before if the heads file is damaged.
@@ -54,7 +54,7 @@ func TestSmallBlobsAreInTheHeadsFileUntilTheyAreMany(t *testing.T) {
 		if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
 			t.Fatal(err)
 		}
-		write(t, copied, "heads.json", "{")
+		write(t, copied, "manifests.json", "{")
 		restarted := c.open(dir)
 		if now, before := len(restarted.Snapshot().Hosts), len(c.open(copied).Snapshot().Hosts); now != g*each || before != now-each {
 			t.Fatalf("generation %d: %d hosts, and %d before", g, now, before)
@@ -199,12 +199,12 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 		// want is the generation of config that is served: the file before the current one has 1; 0 for nothing.
 		want uint64
 	}{
-		{"a damaged heads file", func(t *testing.T, dir string) { write(t, dir, "heads.json", "{") }, 1},
-		{"a missing heads file", func(t *testing.T, dir string) { remove(t, dir, "heads.json") }, 1},
-		{"an empty heads file", func(t *testing.T, dir string) { write(t, dir, "heads.json", "") }, 1},
-		{"a heads file of a later version", func(t *testing.T, dir string) { write(t, dir, "heads.json", `{"format":99,"kinds":{}}`) }, 1},
+		{"a damaged heads file", func(t *testing.T, dir string) { write(t, dir, "manifests.json", "{") }, 1},
+		{"a missing heads file", func(t *testing.T, dir string) { remove(t, dir, "manifests.json") }, 1},
+		{"an empty heads file", func(t *testing.T, dir string) { write(t, dir, "manifests.json", "") }, 1},
+		{"a heads file of a later version", func(t *testing.T, dir string) { write(t, dir, "manifests.json", `{"format":99,"kinds":{}}`) }, 1},
 		{"both heads files damaged", func(t *testing.T, dir string) {
-			write(t, dir, "heads.json", "{")
+			write(t, dir, "manifests.json", "{")
 			write(t, dir, "heads.previous.json", "\x00")
 		}, 0},
 		{"all blobs gone", func(t *testing.T, dir string) {
@@ -213,7 +213,7 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 			}
 		}, 0},
 		{"heads files of nothing signed", func(t *testing.T, dir string) {
-			write(t, dir, "heads.json", `{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
+			write(t, dir, "manifests.json", `{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
 			write(t, dir, "heads.previous.json", `{"format":1,"kinds":{"config":{"current":null}}}`)
 		}, 0},
 		{"nothing damaged", func(*testing.T, string) {}, 2},

@@ -36,7 +36,7 @@ func FuzzHeadsFile(f *testing.F) {
 	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":null,"previous":null}},"envelopes":[{}]}`))
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, b []byte) {
-		write(t, dir, "heads.json", string(b))
+		write(t, dir, "manifests.json", string(b))
 		if err := state.DecodeHeads(dir); err != nil && !errors.Is(err, fleet.ErrCorrupt) {
 			t.Errorf("not recognised as damage: %v", err)
 		}

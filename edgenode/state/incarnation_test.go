@@ -192,7 +192,7 @@ func TestLastKnownGoodOfAnEarlierIncarnationIsServedAfterARestart(t *testing.T) 
 	l.serves(l.start(), "one.example.com")
 	// A damaged heads file loses the statement, and comes back with the one before.
 	l.offer(e, nil, l.at(2, 2, "two.example.com"))
-	if err := os.WriteFile(filepath.Join(l.dir, "heads.json"), []byte("{"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(l.dir, "manifests.json"), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	e = l.start()
@@ -211,7 +211,7 @@ func TestManyIncarnationsLeaveOnlyTheStatementsThatAreNeeded(t *testing.T) {
 			t.Fatal(r)
 		}
 	}
-	b, err := os.ReadFile(filepath.Join(l.dir, "heads.json"))
+	b, err := os.ReadFile(filepath.Join(l.dir, "manifests.json"))
 	if err != nil {
 		t.Fatal(err)
 	}

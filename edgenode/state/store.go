@@ -179,7 +179,7 @@ func (s *Store) checkAudience(h manifest.Head) error {
 	if h.Node == s.options.Node || h.Node == "" && h.Group == s.options.Group {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrDenied, "head", "the manifest is for node %q or group %q, but this is node %s in group %s", h.Node, h.Group, s.options.Node, s.options.Group)
+	return fleet.NewError(fleet.ErrDenied, "manifest", "the manifest is for node %q or group %q, but this is node %s in group %s", h.Node, h.Group, s.options.Node, s.options.Group)
 }
 
 // record returns the state to persist.

@@ -29,7 +29,7 @@ type reexecState struct {
 	Worker     string `json:"worker"`
 	// Instance and Replacements are preserved, because the node does not restart.
 	Instance     string `json:"instance,omitempty"`
-	Replacements int    `json:"restarts,omitempty"`
+	Replacements int    `json:"replacements,omitempty"`
 	// Sockets maps listener names to file descriptors. Running is the serving worker.
 	Sockets map[string]int `json:"sockets,omitempty"`
 	Running *runningWorker `json:"running,omitempty"`
@@ -40,7 +40,7 @@ type runningWorker struct {
 	PID     int                `json:"pid"`
 	Release string             `json:"release,omitempty"`
 	Since   time.Time          `json:"since"`
-	Control handoff.Descriptor `json:"line"`
+	Control handoff.Descriptor `json:"control"`
 }
 
 // loadReexecState returns the state passed by the previous supervisor, or the initial state on a fresh start.

@@ -163,13 +163,13 @@ func (e *Engine) countVerdict(ctx context.Context, in Input, d Decision) Decisio
 	verdict := "clean"
 	switch {
 	case d.Block && d.Reason == rules.BlockedFailure:
-		verdict = "unjudged"
+		verdict = "uninspected"
 	case d.Block:
 		verdict = "blocked"
 	case d.Malicious:
 		verdict = "monitored"
 	case d.EngineError != nil:
-		verdict = "unjudged"
+		verdict = "uninspected"
 	case len(d.Events) > 0:
 		verdict = "experimental"
 	}

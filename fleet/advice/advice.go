@@ -55,7 +55,7 @@ type BlastRadius struct {
 	// Attacks is the number of affected events that look like attacks.
 	Attacks int `json:"attacks"`
 	// Total is the number of events that were analyzed.
-	Total int `json:"of"`
+	Total int `json:"total"`
 	// Requests is the number of legitimate requests that the rule would have blocked.
 	Requests uint64 `json:"requests"`
 }

@@ -13,7 +13,7 @@ import (
 // Change is one difference between two managed rules releases.
 type Change struct {
 	// Kind is the kind of item: rule, detector, exclusion, list, setup or "rules without id".
-	Kind string `json:"what"`
+	Kind string `json:"kind"`
 	// Name is the rule ID or the file name.
 	Name string `json:"name,omitempty"`
 	// Change is added, removed or changed.

@@ -34,7 +34,7 @@ const maxEncoded = 4 << 10
 // Validate checks the invariants of h.
 func (h Head) Validate() error {
 	if (h.Node == "") == (h.Group == "") {
-		return fleet.Invalid("head", "a head names either a node or a group")
+		return fleet.Invalid("manifest", "a head names either a node or a group")
 	}
 	if h.Version.Incarnation == 0 || h.Version.Generation == 0 {
 		return fleet.Invalid("version", "incarnations and generations count from 1")
@@ -73,14 +73,14 @@ func signWith(key ed25519.PrivateKey, context string, b []byte) (id string, sign
 // verifyWith reports whether the key that id names is one of keys and signed b for the use that context names, else ErrDenied.
 func verifyWith(keys []ed25519.PublicKey, id, context string, b, signature []byte) error {
 	if len(b) > maxEncoded {
-		return fleet.NewError(fleet.ErrTooLarge, "head", "head of %d bytes; the limit is %d", len(b), maxEncoded)
+		return fleet.NewError(fleet.ErrTooLarge, "manifest", "head of %d bytes; the limit is %d", len(b), maxEncoded)
 	}
 	for _, k := range keys {
 		if len(k) == ed25519.PublicKeySize && KeyID(k) == id && ed25519.Verify(k, append([]byte(context), b...), signature) {
 			return nil
 		}
 	}
-	return fleet.NewError(fleet.ErrDenied, "head", "head is not signed by a key of this cluster (key %q)", id)
+	return fleet.NewError(fleet.ErrDenied, "manifest", "head is not signed by a key of this cluster (key %q)", id)
 }
 
 // Verify returns the head in s if one of keys signed it, else ErrDenied. It does not check the order: see Accept.
@@ -102,10 +102,10 @@ func Accept(current fleet.Version, root fleet.Digest, h Head) error {
 	case c > 0:
 		return nil
 	case c == 0 && h.Root != root:
-		return fleet.NewError(fleet.ErrConflict, "head", "two heads of kind %s claim generation %d: %s and %s",
+		return fleet.NewError(fleet.ErrConflict, "manifest", "two heads of kind %s claim generation %d: %s and %s",
 			h.Kind, h.Version.Generation, root.Short(), h.Root.Short())
 	default:
-		return fleet.NewError(fleet.ErrStale, "head", "head %d/%d of kind %s is not newer than %d/%d",
+		return fleet.NewError(fleet.ErrStale, "manifest", "head %d/%d of kind %s is not newer than %d/%d",
 			h.Version.Incarnation, h.Version.Generation, h.Kind, current.Incarnation, current.Generation)
 	}
 }

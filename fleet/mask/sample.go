@@ -14,7 +14,7 @@ const (
 	// ByUnparsed means that the value overlaps content that was not parsed.
 	ByUnparsed = "unparsed"
 	// ByNested means that the value contains another value that is hidden.
-	ByNested = "holds"
+	ByNested = "nested"
 	// ByContainer means that the value consists of fields. An event shows only the field that matched.
 	ByContainer = "container"
 	// ByText means that part of the value repeats a hidden value, looks like a secret, or is assigned to a sensitive

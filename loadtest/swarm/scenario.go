@@ -276,7 +276,7 @@ func broadcast(ctx context.Context, m *harness.Members, rep *report.Report, supe
 		for _, s := range supervisors[len(delays):] {
 			h, _ := fleet.NodeObserved{Manifests: s.manifests()}.Manifest(fleet.ManifestRuleset)
 			if h.Reason != "" || h.AppliedAt.Before(start) {
-				return fleet.NewError(fleet.ErrUnavailable, "head", "node %s has not applied the manifest: %s", s.node, h.Reason)
+				return fleet.NewError(fleet.ErrUnavailable, "manifest", "node %s has not applied the manifest: %s", s.node, h.Reason)
 			}
 			delays = append(delays, h.AppliedAt.Sub(start))
 		}

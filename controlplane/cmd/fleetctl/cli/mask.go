@@ -92,7 +92,7 @@ sent to the control plane and is not stored.`,
 
 // maskReasons maps a built-in masking cause to its description.
 var maskReasons = map[string]string{
-	"default": "always masked", "unparsed": "could not be parsed", "holds": "contains a masked value", "text": "contains a secret",
+	"default": "always masked", "unparsed": "could not be parsed", "nested": "contains a masked value", "text": "contains a secret",
 	"container": "only the matching field is sent", "missing": "everything is masked",
 }
 

@@ -151,7 +151,7 @@ func (a *app) rateLimitList() *cobra.Command {
 type limitStatus struct {
 	Rule     fleet.RuleID `json:"rule"`
 	Limit    string       `json:"limit"`
-	Rejected uint64       `json:"refused"`
+	Rejected uint64       `json:"rejected"`
 	Clients  int          `json:"clients"`
 	Last     time.Time    `json:"last,omitzero"`
 }

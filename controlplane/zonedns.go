@@ -118,7 +118,7 @@ func (m *member) openPush() (*dns.Push, error) {
 	if err != nil {
 		return nil, fmt.Errorf("dns.push: %w", err)
 	}
-	return &dns.Push{Source: m.zone, Server: addr, Key: key, TTL: dns.DefaultTTL, Every: c.Interval, Logger: m.tel.Logger}, nil
+	return &dns.Push{Source: m.zone, Server: addr, Key: key, TTL: dns.DefaultTTL, Interval: c.Interval, Logger: m.tel.Logger}, nil
 }
 
 // listenDNS binds the DNS server.
@@ -131,7 +131,7 @@ func (m *member) listenDNS() (err error) {
 	if m.push, err = m.openPush(); err != nil {
 		return err
 	}
-	if m.dns, err = dns.Listen(dns.Options{Listen: m.config.DNSListen, Source: m.zone, Secondaries: secondaries, Unlimited: m.config.DNS.RateLimitExempt, Telemetry: m.tel}); err != nil {
+	if m.dns, err = dns.Listen(dns.Options{Listen: m.config.DNSListen, Source: m.zone, Secondaries: secondaries, RateLimitExempt: m.config.DNS.RateLimitExempt, Telemetry: m.tel}); err != nil {
 		return err
 	}
 	m.tel.Gauge("edgefleet_dns_record_sets_frozen", m.frozenSets)

@@ -25,18 +25,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// These tests run against BIND, as Debian has it: apt-get install bind9 bind9-dnsutils.
+// These tests require BIND: apt-get install bind9 bind9-dnsutils.
 
 const (
-	secret = "c2VjcmV0LW9mLWEtdGVzdC1hbmQtb2Ytbm8tb3RoZXI="
-	other  = "YW5vdGhlci1zZWNyZXQtb2YtYS10ZXN0LW9mLWEga2V5"
+	secret      = "c2VjcmV0LW9mLWEtdGVzdC1hbmQtb2Ytbm8tb3RoZXI="
+	otherSecret = "YW5vdGhlci1zZWNyZXQtb2YtYS10ZXN0LW9mLWEga2V5"
 )
 
 func keyText(name string) string {
 	return fmt.Sprintf("key %q {\n\talgorithm hmac-sha256;\n\tsecret %q;\n};\n", name, secret)
 }
 
-// key is the one that BIND has too.
+// key returns the TSIG key shared with BIND.
 func key(t *testing.T) dns.Key {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "transfer.key")
@@ -50,7 +50,7 @@ func key(t *testing.T) dns.Key {
 	return k
 }
 
-// freePort is a port that is free by UDP and TCP.
+// freePort returns a port that is free for both UDP and TCP.
 func freePort(t *testing.T) netip.AddrPort {
 	t.Helper()
 	for range 20 {
@@ -59,7 +59,7 @@ func freePort(t *testing.T) netip.AddrPort {
 			t.Fatal(err)
 		}
 		udp, err := net.ListenPacket("udp", tcp.Addr().String())
-		_ = tcp.Close() // it is only asked for
+		_ = tcp.Close() // only needed to find a port
 		if err == nil {
 			_ = udp.Close()
 			return netip.MustParseAddrPort(tcp.Addr().String())
@@ -69,8 +69,8 @@ func freePort(t *testing.T) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// named starts BIND with the given zone statement and files.
-func named(t *testing.T, at netip.AddrPort, statement string, files map[string]string) {
+// startBIND starts BIND with the given zone statement and files.
+func startBIND(t *testing.T, addr netip.AddrPort, statement string, files map[string]string) {
 	t.Helper()
 	path := testenv.Peer(t, "named", "/usr/sbin/named")
 	dir := t.TempDir()
@@ -83,7 +83,7 @@ func named(t *testing.T, at netip.AddrPort, statement string, files map[string]s
 controls { };
 %s
 %s
-`, dir, dir, at.Port(), at.Addr(), keyText("transfer"), statement)
+`, dir, dir, addr.Port(), addr.Addr(), keyText("transfer"), statement)
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -100,17 +100,17 @@ controls { };
 	}
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // always reports the signal
 		if t.Failed() {
 			text, _ := os.ReadFile(log.Name())
-			t.Logf("BIND says:\n%s", text)
+			t.Logf("BIND log:\n%s", text)
 		}
 		_ = log.Close()
 	})
 }
 
-// at asks a name server for the records of a name, sorted.
-func at(t *testing.T, server netip.AddrPort, name string, typ uint16) []string {
+// lookup returns the sorted records of a name at a server.
+func lookup(t *testing.T, server netip.AddrPort, name string, typ uint16) []string {
 	t.Helper()
 	c := mdns.Client{Timeout: time.Second}
 	m, _, err := c.ExchangeContext(t.Context(), question(name, typ), server.String())
@@ -128,14 +128,14 @@ func at(t *testing.T, server netip.AddrPort, name string, typ uint16) []string {
 	return out
 }
 
-// eventually waits until a name server has exactly these records.
+// eventually waits until a server returns exactly the wanted records.
 func eventually(t *testing.T, server netip.AddrPort, name string, typ uint16, want ...string) {
 	t.Helper()
 	var got []string
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for deadline := time.Now().Add(60 * time.Second); time.Now().Before(deadline); {
-		if got = at(t, server, name, typ); slices.Equal(got, want) {
+		if got = lookup(t, server, name, typ); slices.Equal(got, want) {
 			return
 		}
 		<-tick.C
@@ -143,15 +143,15 @@ func eventually(t *testing.T, server netip.AddrPort, name string, typ uint16, wa
 	t.Fatalf("%s %s is %q, want %q", name, mdns.TypeToString[typ], got, want)
 }
 
-// moving is a Source that changes.
-type moving struct {
+// mutableSource is a Source that can be modified.
+type mutableSource struct {
 	mu sync.Mutex
 	fixed
 	serial uint32
 	issued map[string]bool
 }
 
-func (m *moving) change(f func(*fixed)) {
+func (m *mutableSource) change(f func(*fixed)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.labels, m.dcv = maps.Clone(m.labels), maps.Clone(m.dcv)
@@ -162,13 +162,13 @@ func (m *moving) change(f func(*fixed)) {
 	m.serial++
 }
 
-func (m *moving) now() fixed {
+func (m *mutableSource) now() fixed {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.fixed
 }
 
-func (m *moving) Apex() dns.Apex {
+func (m *mutableSource) Apex() dns.Apex {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	a := m.fixed.Apex()
@@ -176,17 +176,17 @@ func (m *moving) Apex() dns.Apex {
 	return a
 }
 
-func (m *moving) Label(l string) ([]dns.Edge, bool)   { return m.now().Label(l) }
-func (m *moving) DCV(l string) ([]string, bool, bool) { return m.now().DCV(l) }
-func (m *moving) Labels() iter.Seq[string]            { return m.now().Labels() }
-func (m *moving) Issued(label string) bool {
+func (m *mutableSource) Label(l string) ([]dns.Edge, bool)   { return m.now().Label(l) }
+func (m *mutableSource) DCV(l string) ([]string, bool, bool) { return m.now().DCV(l) }
+func (m *mutableSource) Labels() iter.Seq[string]            { return m.now().Labels() }
+func (m *mutableSource) Issued(label string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.issued[label]
 }
 
-func movingZone() *moving {
-	m := &moving{serial: 4294967293, issued: map[string]bool{}} // it wraps around soon
+func newMutableSource() *mutableSource {
+	m := &mutableSource{serial: 4294967293, issued: map[string]bool{}} // about to wrap around
 	m.change(func(f *fixed) {
 		f.caa = []string{"ca.example; accounturi=https://ca.example/acct/1"}
 		f.labels = map[string][]dns.Edge{"abc": {edge(10, "198.51.100.7", "2001:db8::7"), edge(1, "198.51.100.8")}, "def": {edge(10, "198.51.100.9")}}
@@ -195,10 +195,10 @@ func movingZone() *moving {
 	return m
 }
 
-func TestBINDIsASecondary(t *testing.T) {
-	src, bind := movingZone(), freePort(t)
+func TestTransfer_BINDSecondary(t *testing.T) {
+	src, bind := newMutableSource(), freePort(t)
 	s := start(t, dns.Options{Source: src, Secondaries: []dns.Secondary{{Addr: bind, Key: key(t)}}})
-	named(t, bind, fmt.Sprintf(`server 127.0.0.1 { keys { transfer; }; };
+	startBIND(t, bind, fmt.Sprintf(`server 127.0.0.1 { keys { transfer; }; };
 zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer; }; file "edge.db"; };`, s.Addr().Port()), map[string]string{})
 
 	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
@@ -217,26 +217,26 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 		eventually(t, bind, tc.name, tc.typ, tc.want...)
 	}
 
-	// It hears of each change, also of those over which the serial wraps around.
+	// The secondary receives every change, including across a serial wraparound.
 	for i := range 4 {
 		token := fmt.Sprintf("token-%d", i+2)
 		src.change(func(f *fixed) { f.dcv["abc"] = []string{token} })
 		eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, fmt.Sprintf("1 %q", token))
 	}
 
-	// A CA is asked when the secondary has the answer to its challenge; one that is down is not waited for.
+	// Await waits for the secondary and skips the unreachable server.
 	servers, name := []string{bind.String(), freePort(t).String()}, "abc.dcv.edge.example"
 	src.change(func(f *fixed) { f.dcv["abc"] = []string{"token-9"} })
 	if err := dns.Await(t.Context(), servers, name, "token-9"); err != nil {
 		t.Fatal(err)
 	}
-	if got := at(t, bind, name+".", mdns.TypeTXT); !slices.Equal(got, []string{`1 "token-9"`}) {
-		t.Errorf("the secondary was waited for, and has %q", got)
+	if got := lookup(t, bind, name+".", mdns.TypeTXT); !slices.Equal(got, []string{`1 "token-9"`}) {
+		t.Errorf("secondary has %q after Await, want the new token", got)
 	}
 	short, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if err := dns.Await(short, servers, name, "none"); !errors.Is(err, fleet.ErrTimeout) || !strings.Contains(err.Error(), bind.String()) {
-		t.Errorf("an answer that never comes: %v", err)
+		t.Errorf("Await() for a missing record = %v, want ErrTimeout", err)
 	}
 
 	src.change(func(f *fixed) { delete(f.labels, "def") })
@@ -246,49 +246,50 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 	}
 }
 
-func TestTransfersAreForListedAddressesWithTheirKey(t *testing.T) {
+func TestTransfer_Authorization(t *testing.T) {
 	dig := testenv.Peer(t, "dig")
 	here := netip.MustParseAddrPort("127.0.0.1:9")
 	elsewhere := netip.MustParseAddrPort("127.0.0.2:9")
 	transfer := key(t)
 	for _, tc := range []struct {
-		name  string
-		who   []dns.Secondary
-		args  []string
-		words []string
-		none  bool
+		name        string
+		secondaries []dns.Secondary
+		args        []string
+		words       []string
+		noRecords   bool
 	}{
-		{"with its key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "TSIG", "NOERROR", "(messages"}, false},
-		{"without a key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr"}, []string{"Transfer failed"}, true},
-		{"with another secret", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + other}, []string{"Transfer failed"}, true},
-		{"with another algorithm", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha512:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"with the key of another", []dns.Secondary{{Addr: elsewhere, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"where nobody is listed", nil, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"IXFR is answered with the whole zone", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=1", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "NOERROR"}, false},
-		{"IXFR of what it has is one SOA", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=42", "-y", "hmac-sha256:transfer:" + secret}, []string{"SOA"}, true},
-		{"a query that is signed gets a signed answer", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + secret}, []string{"TSIG", "NOERROR", "hostmaster"}, true},
-		{"a wrong signature gets no answer", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + other}, []string{"NOTAUTH"}, true},
+		{"valid key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "TSIG", "NOERROR", "(messages"}, false},
+		{"no key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr"}, []string{"Transfer failed"}, true},
+		{"wrong secret", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + otherSecret}, []string{"Transfer failed"}, true},
+		{"wrong algorithm", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha512:transfer:" + secret}, []string{"Transfer failed"}, true},
+		{"key of another secondary", []dns.Secondary{{Addr: elsewhere, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
+		{"no secondaries configured", nil, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
+		{"IXFR falls back to a full transfer", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=1", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "NOERROR"}, false},
+		{"IXFR at the current serial", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=42", "-y", "hmac-sha256:transfer:" + secret}, []string{"SOA"}, true},
+		{"signed query", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + secret}, []string{"TSIG", "NOERROR", "hostmaster"}, true},
+		{"invalid signature", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + otherSecret}, []string{"NOTAUTH"}, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			src := content()
 			delete(src.labels, "panics")
-			s := start(t, dns.Options{Source: src, Secondaries: tc.who})
+			s := start(t, dns.Options{Source: src, Secondaries: tc.secondaries})
 			args := append([]string{"+tcp", "+tries=1", "+time=10", "+multiline", "+nocrypto", "+comments", "+stats", "@127.0.0.1", "-p", fmt.Sprint(s.Addr().Port()), "edge.example"}, tc.args...)
-			out, _ := exec.CommandContext(t.Context(), dig, args...).CombinedOutput() // its exit code says less than its text
+			// the output is more informative than the exit code
+			out, _ := exec.CommandContext(t.Context(), dig, args...).CombinedOutput()
 			text := string(out)
 			for _, w := range tc.words {
 				if !strings.Contains(text, w) && w != "(messages" {
-					t.Errorf("dig does not say %q:\n%s", w, text)
+					t.Errorf("dig output does not contain %q:\n%s", w, text)
 				}
 			}
-			if strings.Contains(text, "198.51.100.7") == tc.none {
-				t.Errorf("the zone is given away: %v\n%s", tc.none, text)
+			if strings.Contains(text, "198.51.100.7") == tc.noRecords {
+				t.Errorf("unexpected transfer result (want no records: %v):\n%s", tc.noRecords, text)
 			}
 		})
 	}
 }
 
-// primaryZone is the zone as its operator has it, with names that are none of ours.
+// primaryZone is the external primary's zone, which includes unmanaged names.
 const primaryZone = `$TTL 300
 @ IN SOA ns.operator.example. hostmaster.operator.example. 1 3600 600 86400 60
 @ IN NS ns.operator.example.
@@ -298,13 +299,13 @@ abc IN MX 10 mail.operator.example.
 notours.dcv IN TXT "theirs"
 `
 
-func TestPushToBIND(t *testing.T) {
-	src, bind := movingZone(), freePort(t)
+func TestPush_BINDPrimary(t *testing.T) {
+	src, bind := newMutableSource(), freePort(t)
 	src.mu.Lock()
-	src.issued["old"] = true // of a host that is gone
+	src.issued["old"] = true // label of a deleted host
 	src.mu.Unlock()
 	k := key(t)
-	p := &dns.Push{Source: src, Server: bind, Key: k, TTL: dns.DefaultTTL, Every: time.Second, Logger: slog.New(slog.DiscardHandler)}
+	p := &dns.Push{Source: src, Server: bind, Key: k, TTL: dns.DefaultTTL, Interval: time.Second, Logger: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
@@ -314,24 +315,24 @@ func TestPushToBIND(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	waitFor(t, "an error, as long as nobody listens", func() bool { return p.Status().Err != nil })
+	waitFor(t, "an error while the primary is down", func() bool { return p.Status().Err != nil })
 
-	named(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-update { key transfer; }; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
+	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-update { key transfer; }; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
 	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
 	eventually(t, bind, "abc.edge.example.", mdns.TypeCAA, `20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`)
 	eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-1"`)
 	eventually(t, bind, "old.edge.example.", mdns.TypeA, "NXDOMAIN")
 	waitFor(t, "no error", func() bool { return p.Status().Err == nil })
-	theirs := func() {
+	checkUnmanaged := func() {
 		t.Helper()
 		eventually(t, bind, "www.edge.example.", mdns.TypeA, "300 192.0.2.80")
 		eventually(t, bind, "abc.edge.example.", mdns.TypeMX, "300 10 mail.operator.example.")
 		eventually(t, bind, "notours.dcv.edge.example.", mdns.TypeTXT, `300 "theirs"`)
 		eventually(t, bind, "edge.example.", mdns.TypeNS, "300 ns.operator.example.")
 	}
-	theirs()
+	checkUnmanaged()
 
-	// What changes here follows there.
+	// Local changes are pushed.
 	src.change(func(f *fixed) {
 		f.dcv["abc"] = []string{"token-2"}
 		f.labels["abc"] = []dns.Edge{edge(10, "198.51.100.8")}
@@ -342,7 +343,7 @@ func TestPushToBIND(t *testing.T) {
 	eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-2"`)
 	eventually(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
 
-	// What others change there is repaired, as far as it is ours.
+	// External changes to managed records are reverted.
 	m := new(mdns.Msg).SetUpdate("edge.example.")
 	for _, text := range []string{"abc.edge.example. 20 IN A 203.0.113.66", "def.edge.example. 20 IN A 203.0.113.66", "their.edge.example. 300 IN A 203.0.113.5"} {
 		rr, err := mdns.NewRR(text)
@@ -359,36 +360,36 @@ func TestPushToBIND(t *testing.T) {
 	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.8")
 	eventually(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
 	eventually(t, bind, "their.edge.example.", mdns.TypeA, "300 203.0.113.5")
-	theirs()
+	checkUnmanaged()
 }
 
-func waitFor(t *testing.T, what string, ok func() bool) {
+func waitFor(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for deadline := time.Now().Add(60 * time.Second); !ok(); <-tick.C {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", desc)
 		}
 	}
 }
 
-func TestAPushThatIsNotAllowedSaysWhat(t *testing.T) {
+func TestPush_ReportsRejectedUpdate(t *testing.T) {
 	bind := freePort(t)
-	named(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
-	p := &dns.Push{Source: movingZone(), Server: bind, Key: key(t), TTL: dns.DefaultTTL, Every: time.Second, Logger: slog.New(slog.DiscardHandler)}
+	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
+	p := &dns.Push{Source: newMutableSource(), Server: bind, Key: key(t), TTL: dns.DefaultTTL, Interval: time.Second, Logger: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
-	waitFor(t, "a refusal", func() bool {
+	waitFor(t, "a rejected update", func() bool {
 		err := p.Status().Err
-		return err != nil && strings.Contains(err.Error(), "REFUSED") && strings.Contains(err.Error(), "allow updates with the key transfer.")
+		return err != nil && strings.Contains(err.Error(), "REFUSED") && strings.Contains(err.Error(), "allows updates with key transfer.")
 	})
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	if strings.Contains(fmt.Sprintf("%v %+v %#v", p.Key, p.Key, p.Key), secret[:8]) {
-		t.Error("a key writes its secret")
+		t.Error("formatting a key reveals its secret")
 	}
 }

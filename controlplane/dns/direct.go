@@ -13,29 +13,29 @@ import (
 
 const (
 	headerSize = 12
-	// maxLabel bounds a label on the wire.
+	// maxLabel is the maximum length of a label.
 	maxLabel = 63
-	// The bits of a header's flags: a query has none but those of keptFlags, which its answer repeats.
+	// Header flags. keptFlags (RD and CD) are copied from the query to the response.
 	flagResponse, flagAuthoritative, flagTruncated = 1 << 15, 1 << 10, 1 << 9
 	keptFlags                                      = 1<<8 | 1<<4
-	// authenticData may be set in a query (RFC 6840) and is not repeated.
+	// authenticData may be set in a query (RFC 6840) and is not copied.
 	authenticData = 1 << 5
-	// optSize is an OPT record without options; namePointer points at the name of the question.
+	// optSize is the size of an OPT record without options. namePointer is a compression pointer to the question name.
 	optSize     = 11
 	namePointer = 0xc000 | headerSize
 )
 
-// direct appends the answer to query to out, which is what answer says, without unpacking and packing: the addresses of a
-// label, that is, nearly all of what is asked. ok is false for everything else, also when out has no room. It keeps
-// nothing of query and allocates next to nothing.
-func direct(src Source, ttl time.Duration, query, out []byte) (answer []byte, ok bool) {
-	q, ok := parse(query)
+// fastPath answers A and AAAA queries for host labels, which are nearly all queries, directly on the wire format. It
+// writes the same response as answer to out, with almost no allocation, and does not retain query. ok is false for any
+// other query or if out is too small.
+func fastPath(src Source, ttl time.Duration, query, out []byte) (answer []byte, ok bool) {
+	q, ok := parseAddrQuery(query)
 	if !ok {
 		return nil, false
 	}
 	var lower [maxLabel]byte
 	zone := src.Zone()
-	if !within(q.rest, zone) {
+	if !equalsZone(q.rest, zone) {
 		return nil, false
 	}
 	label := lower[:len(q.label)]
@@ -47,30 +47,30 @@ func direct(src Source, ttl time.Duration, query, out []byte) (answer []byte, ok
 		return nil, false
 	}
 	var addrs [maxAddrs]netip.Addr
-	n, ok := pick(&addrs, edges, q.kind)
+	n, ok := pick(&addrs, edges, q.qtype)
 	if !ok || n == 0 {
 		return nil, false
 	}
-	for i := n - 1; i > 0; i-- { // rand.Shuffle without its garbage
+	for i := n - 1; i > 0; i-- { // rand.Shuffle without allocation
 		j := rand.IntN(i + 1)
 		addrs[i], addrs[j] = addrs[j], addrs[i]
 	}
 	return q.pack(query, out, addrs[:n], ttl)
 }
 
-// asked is a question of the form that direct answers.
-type asked struct {
-	// label is the first one, rest the others as on the wire, without the root.
+// addrQuery is a query that fastPath can answer.
+type addrQuery struct {
+	// label is the first label. rest contains the remaining labels in wire format, without the root.
 	label, rest []byte
-	kind        uint16
+	qtype       uint16
 	flags       uint16
-	// end is where the question ends; edns says that an OPT record follows.
+	// end is the offset after the question. edns reports whether an OPT record follows.
 	end  int
 	edns bool
 }
 
-// parse reads a query with one question for an address, of a name of several labels.
-func parse(query []byte) (q asked, ok bool) {
+// parseAddrQuery parses a query with a single A or AAAA question.
+func parseAddrQuery(query []byte) (q addrQuery, ok bool) {
 	if len(query) < headerSize+1 {
 		return q, false
 	}
@@ -80,45 +80,46 @@ func parse(query []byte) (q asked, ok bool) {
 	if q.flags&^(keptFlags|authenticData) != 0 || counts>>16 != 1<<32 || extra > 1 {
 		return q, false
 	}
-	at := headerSize
+	offset := headerSize
 	first := true
 	for {
-		size := int(query[at])
+		size := int(query[offset])
 		if size == 0 {
 			break
 		}
-		if size > maxLabel || at+1+size >= len(query) || at+1+size-headerSize > 254 {
+		if size > maxLabel || offset+1+size >= len(query) || offset+1+size-headerSize > 254 {
 			return q, false
 		}
 		if first {
-			q.label, first = query[at+1:at+1+size], false
-			q.rest = query[at+1+size:]
+			q.label, first = query[offset+1:offset+1+size], false
+			q.rest = query[offset+1+size:]
 		}
-		at += 1 + size
+		offset += 1 + size
 	}
-	if first || at+5 > len(query) {
+	if first || offset+5 > len(query) {
 		return q, false
 	}
-	q.rest = q.rest[:at-headerSize-1-len(q.label)]
-	q.kind, q.end = binary.BigEndian.Uint16(query[at+1:]), at+5
-	class := binary.BigEndian.Uint16(query[at+3:])
-	if class != dns.ClassINET || q.kind != dns.TypeA && q.kind != dns.TypeAAAA {
+	q.rest = q.rest[:offset-headerSize-1-len(q.label)]
+	q.qtype, q.end = binary.BigEndian.Uint16(query[offset+1:]), offset+5
+	class := binary.BigEndian.Uint16(query[offset+3:])
+	if class != dns.ClassINET || q.qtype != dns.TypeA && q.qtype != dns.TypeAAAA {
 		return q, false
 	}
 	q.edns = extra == 1
-	return q, trailer(query[q.end:], q.edns)
+	return q, validTrailer(query[q.end:], q.edns)
 }
 
-// trailer reports whether what follows the question is nothing, or an OPT record of version 0 without options.
-func trailer(b []byte, edns bool) bool {
+// validTrailer reports whether the data after the question is empty or, with EDNS, a version 0 OPT record without
+// options.
+func validTrailer(b []byte, edns bool) bool {
 	if !edns {
 		return len(b) == 0
 	}
 	return len(b) == optSize && b[0] == 0 && binary.BigEndian.Uint16(b[1:]) == dns.TypeOPT && b[6] == 0 && b[9]|b[10] == 0
 }
 
-// within reports whether labels as they are on the wire are those of zone.
-func within(wire []byte, zone fleet.HostName) bool {
+// equalsZone reports whether the wire-format labels equal zone, ignoring case.
+func equalsZone(wire []byte, zone fleet.HostName) bool {
 	if zone == "" || len(wire) != len(zone)+1 {
 		return false
 	}
@@ -128,7 +129,7 @@ func within(wire []byte, zone fleet.HostName) bool {
 			return false
 		}
 		for i, b := range wire[1 : 1+size] {
-			if lowerCase(b) != zone[i] || b == '.' { // a dot within a label separates nothing
+			if lowerCase(b) != zone[i] || b == '.' { // a dot inside a label is not a separator
 				return false
 			}
 		}
@@ -151,20 +152,20 @@ func lowerCase(b byte) byte {
 	return b
 }
 
-// pick chooses the addresses of a family, each edge with the chance that its weight gives it, as choose does; ok is false if
-// there are too many.
-func pick(addrs *[maxAddrs]netip.Addr, edges []Edge, kind uint16) (n int, ok bool) {
-	most := 0
+// pick samples the addresses of one family by weight, like sampleByWeight. ok is false if more than maxAddrs are
+// selected.
+func pick(addrs *[maxAddrs]netip.Addr, edges []Edge, qtype uint16) (n int, ok bool) {
+	maxWeight := 0
 	for _, e := range edges {
-		most = max(most, e.Weight)
+		maxWeight = max(maxWeight, e.Weight)
 	}
 	for _, e := range edges {
-		if e.Weight < most && rand.IntN(most) >= e.Weight {
+		if e.Weight < maxWeight && rand.IntN(maxWeight) >= e.Weight {
 			continue
 		}
 		for _, a := range e.Addrs {
 			a = a.Unmap()
-			if a.Is4() != (kind == dns.TypeA) || !a.IsValid() {
+			if a.Is4() != (qtype == dns.TypeA) || !a.IsValid() {
 				continue
 			}
 			if n == maxAddrs {
@@ -177,10 +178,10 @@ func pick(addrs *[maxAddrs]netip.Addr, edges []Edge, kind uint16) (n int, ok boo
 	return n, true
 }
 
-// pack writes the answer.
-func (q asked) pack(query, out []byte, addrs []netip.Addr, ttl time.Duration) ([]byte, bool) {
+// pack writes the response to out.
+func (q addrQuery) pack(query, out []byte, addrs []netip.Addr, ttl time.Duration) ([]byte, bool) {
 	size := 4
-	if q.kind == dns.TypeAAAA {
+	if q.qtype == dns.TypeAAAA {
 		size = 16
 	}
 	length := q.end + len(addrs)*(12+size)
@@ -196,7 +197,7 @@ func (q asked) pack(query, out []byte, addrs []netip.Addr, ttl time.Duration) ([
 	out[6], out[7], out[11] = 0, byte(len(addrs)), extra
 	for _, a := range addrs {
 		out = binary.BigEndian.AppendUint16(out, namePointer)
-		out = binary.BigEndian.AppendUint16(out, q.kind)
+		out = binary.BigEndian.AppendUint16(out, q.qtype)
 		out = binary.BigEndian.AppendUint16(out, dns.ClassINET)
 		out = binary.BigEndian.AppendUint32(out, seconds(ttl))
 		out = binary.BigEndian.AppendUint16(out, uint16(size))
@@ -214,7 +215,7 @@ func (q asked) pack(query, out []byte, addrs []netip.Addr, ttl time.Duration) ([
 	return out, true
 }
 
-// truncated is the answer without records, which tells a client to ask again by TCP.
+// truncated strips the records from a response and sets TC so that the client retries over TCP.
 func truncated(answer []byte) []byte {
 	end := headerSize
 	for answer[end] != 0 {

@@ -24,13 +24,13 @@ import (
 
 const zone = "edge.example"
 
-// fixed is a Source of a zone that does not change.
+// fixed is a Source with static content.
 type fixed struct {
 	labels map[string][]dns.Edge
 	dcv    map[string][]string
-	// old: it does not know the newest challenges.
-	old bool
-	caa []string
+	// stale makes DCV report outdated data.
+	stale bool
+	caa   []string
 }
 
 func (f fixed) Apex() dns.Apex {
@@ -54,7 +54,7 @@ func (f fixed) Label(label string) ([]dns.Edge, bool) {
 
 func (f fixed) DCV(label string) (values []string, ok, current bool) {
 	v, ok := f.dcv[label]
-	return v, ok, !f.old
+	return v, ok, !f.stale
 }
 
 func (f fixed) Labels() iter.Seq[string] { return maps.Keys(f.labels) }
@@ -111,7 +111,7 @@ func start(t *testing.T, o dns.Options) *dns.Server {
 	return s
 }
 
-func ask(t *testing.T, s *dns.Server, network string, req *mdns.Msg) *mdns.Msg {
+func exchange(t *testing.T, s *dns.Server, network string, req *mdns.Msg) *mdns.Msg {
 	t.Helper()
 	c := mdns.Client{Net: network, Timeout: 5 * time.Second}
 	m, _, err := c.ExchangeContext(t.Context(), req, s.Addr().String())
@@ -125,7 +125,7 @@ func question(name string, qtype uint16) *mdns.Msg {
 	return new(mdns.Msg).SetQuestion(name, qtype)
 }
 
-// show writes a response as its code, flags and records without TTLs.
+// show formats a response as its code, flags and records without TTLs.
 func show(m *mdns.Msg) []string {
 	head := mdns.RcodeToString[m.Rcode]
 	if m.Authoritative {
@@ -156,12 +156,12 @@ func TestAnswers(t *testing.T) {
 	}{
 		{"the A record of a label", "abc.edge.example.", mdns.TypeA, []string{"NOERROR aa", "an abc.edge.example. A 198.51.100.7"}},
 		{"the AAAA record of a label", "abc.edge.example.", mdns.TypeAAAA, []string{"NOERROR aa", "an abc.edge.example. AAAA 2001:db8::7"}},
-		{"the spelling of the question is kept", "aBc.EDGE.example.", mdns.TypeA, []string{"NOERROR aa", "an aBc.EDGE.example. A 198.51.100.7"}},
+		{"question case is preserved", "aBc.EDGE.example.", mdns.TypeA, []string{"NOERROR aa", "an aBc.EDGE.example. A 198.51.100.7"}},
 		{"a type that a label does not have", "abc.edge.example.", mdns.TypeMX, []string{"NOERROR aa", negative}},
 		{"a label without healthy edges exists", "empty.edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
 		{"a label that was never issued", "nope.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
 		{"a name below a label", "x.abc.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
-		{"the answers to challenges", "abc.dcv.edge.example.", mdns.TypeTXT, []string{
+		{"challenge records", "abc.dcv.edge.example.", mdns.TypeTXT, []string{
 			"NOERROR aa", `an abc.dcv.edge.example. TXT "token-value"`, `an abc.dcv.edge.example. TXT "` + strings.Repeat("x", 255) + `" "` + strings.Repeat("x", 45) + `"`,
 		}},
 		{"no challenge is pending", "empty.dcv.edge.example.", mdns.TypeTXT, []string{"NOERROR aa", negative}},
@@ -176,20 +176,20 @@ func TestAnswers(t *testing.T) {
 		{"the apex has no address", "edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
 		{"the address of a name server", "m2.ns.edge.example.", mdns.TypeAAAA, []string{"NOERROR aa", "an m2.ns.edge.example. AAAA 2001:db8::2"}},
 		{"the parent of the name servers exists", "ns.edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
-		{"a name server that is none", "m9.ns.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
+		{"unknown name server", "m9.ns.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
 		{"no CAA is published where none is configured", "abc.edge.example.", mdns.TypeCAA, []string{"NOERROR aa", negative}},
-		{"ANY gets the least", "abc.edge.example.", mdns.TypeANY, []string{"NOERROR aa", `an abc.edge.example. HINFO "RFC8482" ""`}},
+		{"minimal ANY", "abc.edge.example.", mdns.TypeANY, []string{"NOERROR aa", `an abc.edge.example. HINFO "RFC8482" ""`}},
 		{"ANY of a missing name", "nope.edge.example.", mdns.TypeANY, []string{"NXDOMAIN aa", negative}},
 		{"another zone", "www.example.com.", mdns.TypeA, []string{"REFUSED"}},
-		{"a zone that ends alike", "xedge.example.", mdns.TypeA, []string{"REFUSED"}},
+		{"zone with the same suffix", "xedge.example.", mdns.TypeA, []string{"REFUSED"}},
 		{"the root", ".", mdns.TypeNS, []string{"REFUSED"}},
-		{"a panic costs one answer", "panics.edge.example.", mdns.TypeA, []string{"SERVFAIL"}},
+		{"panic is recovered", "panics.edge.example.", mdns.TypeA, []string{"SERVFAIL"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for _, network := range []string{"udp", "tcp"} {
 				req := question(tc.qname, tc.qtype)
 				req.SetEdns0(4096, false)
-				if d := cmp.Diff(tc.want, show(ask(t, s, network, req))); d != "" {
+				if d := cmp.Diff(tc.want, show(exchange(t, s, network, req))); d != "" {
 					t.Errorf("%s: %s", network, d)
 				}
 			}
@@ -197,59 +197,59 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestServer_RejectsUnsupportedQueries(t *testing.T) {
 	s := start(t, dns.Options{})
 	axfr := question("edge.example.", mdns.TypeAXFR)
-	if m := ask(t, s, "tcp", axfr); m.Rcode != mdns.RcodeRefused {
+	if m := exchange(t, s, "tcp", axfr); m.Rcode != mdns.RcodeRefused {
 		t.Errorf("AXFR: %v", m)
 	}
 	chaos := question("version.bind.", mdns.TypeTXT)
 	chaos.Question[0].Qclass = mdns.ClassCHAOS
-	if m := ask(t, s, "udp", chaos); m.Rcode != mdns.RcodeRefused {
+	if m := exchange(t, s, "udp", chaos); m.Rcode != mdns.RcodeRefused {
 		t.Errorf("CHAOS: %v", m)
 	}
 	update := new(mdns.Msg).SetUpdate("edge.example.")
-	if m := ask(t, s, "udp", update); m.Rcode != mdns.RcodeNotImplemented {
+	if m := exchange(t, s, "udp", update); m.Rcode != mdns.RcodeNotImplemented {
 		t.Errorf("UPDATE: %v", m)
 	}
 	version := question("abc.edge.example.", mdns.TypeA)
 	version.SetEdns0(1232, false)
 	version.IsEdns0().SetVersion(1)
-	if m := ask(t, s, "udp", version); m.Rcode != mdns.RcodeBadVers || len(m.Answer) > 0 {
+	if m := exchange(t, s, "udp", version); m.Rcode != mdns.RcodeBadVers || len(m.Answer) > 0 {
 		t.Errorf("EDNS version 1: %v", m)
 	}
 }
 
-// unborn is the Source of a cluster that was not initialised.
-type unborn struct{ fixed }
+// uninitialized is the Source of a cluster before init.
+type uninitialized struct{ fixed }
 
-func (unborn) Apex() dns.Apex { return dns.Apex{} }
+func (uninitialized) Apex() dns.Apex { return dns.Apex{} }
 
-func TestWithoutAZoneEverythingIsRefused(t *testing.T) {
+func TestAnswer_NoZone(t *testing.T) {
 	for _, name := range []string{".", "abc.edge.example."} {
-		if m := dns.Respond(unborn{content()}, question(name, mdns.TypeA), true); m.Rcode != mdns.RcodeRefused || m.Authoritative {
+		if m := dns.Respond(uninitialized{content()}, question(name, mdns.TypeA), true); m.Rcode != mdns.RcodeRefused || m.Authoritative {
 			t.Errorf("%s: %v", name, m)
 		}
 	}
 }
 
-func TestBigAnswersAreTruncatedByUDPAndWholeByTCP(t *testing.T) {
+func TestServer_TruncatesUDP(t *testing.T) {
 	s := start(t, dns.Options{})
 	req := question("big.dcv.edge.example.", mdns.TypeTXT)
-	if m := ask(t, s, "udp", req); !m.Truncated || m.Len() > 512 {
+	if m := exchange(t, s, "udp", req); !m.Truncated || m.Len() > 512 {
 		t.Errorf("without EDNS: %d bytes, truncated %v", m.Len(), m.Truncated)
 	}
 	req.SetEdns0(4096, false)
-	m := ask(t, s, "udp", req)
+	m := exchange(t, s, "udp", req)
 	if !m.Truncated || m.Len() > 1232 || m.Len() < 512 || m.IsEdns0() == nil {
 		t.Errorf("with EDNS: %d bytes, truncated %v", m.Len(), m.Truncated)
 	}
-	if m := ask(t, s, "tcp", req); m.Truncated || len(m.Answer) != 30 {
+	if m := exchange(t, s, "tcp", req); m.Truncated || len(m.Answer) != 30 {
 		t.Errorf("by TCP: %d records, truncated %v", len(m.Answer), m.Truncated)
 	}
 }
 
-func TestALargeFleetShowsARandomChoice(t *testing.T) {
+func TestAnswer_SamplesLargeRecordSet(t *testing.T) {
 	seen := map[string]bool{}
 	for range 50 {
 		m := dns.Respond(content(), question("many.edge.example.", mdns.TypeA), true)
@@ -265,7 +265,7 @@ func TestALargeFleetShowsARandomChoice(t *testing.T) {
 	}
 }
 
-func TestUDPClientsOverTheirRateGetTruncationOrNothing(t *testing.T) {
+func TestRateLimit_SlipsAndDrops(t *testing.T) {
 	s := start(t, dns.Options{RateLimit: 5})
 	c := mdns.Client{Timeout: 100 * time.Millisecond}
 	answered, truncated, dropped := 0, 0, 0
@@ -283,19 +283,19 @@ func TestUDPClientsOverTheirRateGetTruncationOrNothing(t *testing.T) {
 	if answered < 10 || truncated == 0 || dropped == 0 {
 		t.Errorf("answered %d, truncated %d, dropped %d", answered, truncated, dropped)
 	}
-	if m := ask(t, s, "tcp", question("abc.edge.example.", mdns.TypeA)); len(m.Answer) != 1 {
+	if m := exchange(t, s, "tcp", question("abc.edge.example.", mdns.TypeA)); len(m.Answer) != 1 {
 		t.Error("TCP must still answer")
 	}
 }
 
-func TestAClientOverItsRateTakesNothingFromOthers(t *testing.T) {
+func TestRateLimit_IsolatesClients(t *testing.T) {
 	limits, now := dns.NewLimits(10, 100), time.Now()
 	for range 10_000 {
 		limits(netip.MustParseAddr("192.0.2.1"), true, now)
 	}
 	for _, other := range []string{"198.51.100.1", "2001:db8::1"} {
 		if !limits(netip.MustParseAddr(other), true, now) || !limits(netip.MustParseAddr(other), false, now) {
-			t.Errorf("%s gets no answer", other)
+			t.Errorf("%s was rate limited", other)
 		}
 	}
 	passed := 0
@@ -305,20 +305,20 @@ func TestAClientOverItsRateTakesNothingFromOthers(t *testing.T) {
 		}
 	}
 	if passed == 0 || passed > 200 {
-		t.Errorf("%d of 1000 clients get an answer: the total is 200 at once", passed)
+		t.Errorf("%d of 1000 clients were answered, want 1 to 200", passed)
 	}
 }
 
-func TestNetworksThatAreListedHaveNoRateLimit(t *testing.T) {
-	s := start(t, dns.Options{RateLimit: 1, MaxRate: 1, Unlimited: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+func TestRateLimit_ExemptNetworks(t *testing.T) {
+	s := start(t, dns.Options{RateLimit: 1, MaxRate: 1, RateLimitExempt: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 	for range 40 {
-		if m := ask(t, s, "udp", question("abc.edge.example.", mdns.TypeA)); len(m.Answer) != 1 {
+		if m := exchange(t, s, "udp", question("abc.edge.example.", mdns.TypeA)); len(m.Answer) != 1 {
 			t.Fatalf("%v", m)
 		}
 	}
 }
 
-func TestATakenPortSaysWhatToDo(t *testing.T) {
+func TestListen_PortInUse(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -334,11 +334,11 @@ func TestATakenPortSaysWhatToDo(t *testing.T) {
 	}
 	defer func() { _ = udp.Close() }()
 	if _, err = dns.Listen(dns.Options{Listen: udp.LocalAddr().String(), Source: content(), Telemetry: observability.Discard()}); !errors.Is(err, fleet.ErrConflict) {
-		t.Errorf("taken for UDP only: %v", err)
+		t.Errorf("Listen() with the UDP port in use = %v, want ErrConflict", err)
 	}
 }
 
-func TestOnlyOurCAsMayIssueForWhatPointsHere(t *testing.T) {
+func TestAnswer_CAA(t *testing.T) {
 	src := content()
 	src.caa = []string{"ca.example; accounturi=https://ca.example/acct/1", "other.example"}
 	for _, name := range []string{"edge.example.", "abc.edge.example.", "empty.edge.example."} {
@@ -357,20 +357,20 @@ func TestOnlyOurCAsMayIssueForWhatPointsHere(t *testing.T) {
 	}
 }
 
-func TestAMemberThatMayNotKnowTheNewestChallengesLeavesThemToOthers(t *testing.T) {
+func TestAnswer_StaleDCVFails(t *testing.T) {
 	src := content()
-	src.old = true
+	src.stale = true
 	for _, name := range []string{"abc.dcv.edge.example.", "nope.dcv.edge.example."} {
 		if m := dns.Respond(src, question(name, mdns.TypeTXT), true); m.Rcode != mdns.RcodeServerFailure || m.Authoritative {
 			t.Errorf("%s: %v", name, m)
 		}
 	}
 	if m := dns.Respond(src, question("abc.edge.example.", mdns.TypeA), true); len(m.Answer) != 1 {
-		t.Errorf("addresses are answered all the same: %v", m)
+		t.Errorf("address query on a stale member: %v", m)
 	}
 }
 
-func TestAnEdgesWeightIsItsChanceToBeInAnAnswer(t *testing.T) {
+func TestAnswer_Weights(t *testing.T) {
 	src := fixed{labels: map[string][]dns.Edge{"abc": {edge(100, "198.51.100.1"), edge(25, "198.51.100.2"), edge(1, "198.51.100.3")}}}
 	seen := map[string]int{}
 	const n = 4000
@@ -381,18 +381,18 @@ func TestAnEdgesWeightIsItsChanceToBeInAnAnswer(t *testing.T) {
 		}
 	}
 	if got := seen["198.51.100.1"]; got != n {
-		t.Errorf("the heaviest is in %d of %d answers", got, n)
+		t.Errorf("edge with weight 100 is in %d of %d answers, want all", got, n)
 	}
 	if got := seen["198.51.100.2"]; got < n/4-300 || got > n/4+300 {
-		t.Errorf("a quarter of its weight is in %d of %d answers", got, n)
+		t.Errorf("edge with weight 25 is in %d of %d answers, want about 25%%", got, n)
 	}
 	if got := seen["198.51.100.3"]; got == 0 || got > n/20 {
-		t.Errorf("a hundredth of its weight is in %d of %d answers", got, n)
+		t.Errorf("edge with weight 1 is in %d of %d answers, want about 1%%", got, n)
 	}
 }
 
-// FuzzAnswer holds for every query that can be parsed: the answer fits, packs, repeats question and id, and is not
-// authoritative outside the zone.
+// FuzzAnswer checks that the response to any parsable query packs, fits, echoes the ID, and is not authoritative
+// outside the zone.
 func FuzzAnswer(f *testing.F) {
 	for _, q := range []*mdns.Msg{
 		question("abc.edge.example.", mdns.TypeA), question("abc.dcv.edge.example.", mdns.TypeTXT), question("edge.example.", mdns.TypeNS),
@@ -420,7 +420,7 @@ func FuzzAnswer(f *testing.F) {
 		m := dns.Respond(src, req, udp)
 		wire, err := m.Pack()
 		if err != nil {
-			// A name that unpacks but does not pack again is not ours to answer.
+			// Some names unpack but cannot be packed again. They must not be answered.
 			if m.Authoritative && len(m.Answer) > 0 {
 				t.Fatalf("answer does not pack: %v\n%v", err, m)
 			}

@@ -7,20 +7,20 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Respond is what a client gets for req, without sockets and limits.
+// Respond returns the response to req, bypassing sockets and rate limits.
 func Respond(src Source, req *dns.Msg, udp bool) *dns.Msg {
 	return answer(src, 20*time.Second, req, maxSize(req, udp))
 }
 
-// Direct is what a client gets for a packet without it being unpacked; ok is false if it has to be.
-func Direct(src Source, query []byte) (answer []byte, ok bool) {
-	return direct(src, 20*time.Second, query, make([]byte, 0, dns.MinMsgSize))
+// FastPath exposes fastPath.
+func FastPath(src Source, query []byte) (answer []byte, ok bool) {
+	return fastPath(src, 20*time.Second, query, make([]byte, 0, dns.MinMsgSize))
 }
 
-// DirectInto is Direct with the caller's room.
-func DirectInto(src Source, query, out []byte) { direct(src, 20*time.Second, query, out) }
+// FastPathInto is FastPath with a caller-supplied buffer.
+func FastPathInto(src Source, query, out []byte) { fastPath(src, 20*time.Second, query, out) }
 
-// NewLimits returns what says whether a query of a client is answered in full.
+// NewLimits returns a function that reports whether a query passes the rate limiter.
 func NewLimits(perClient, total int) func(client netip.Addr, udp bool, now time.Time) bool {
 	l := newLimiter(perClient, total, nil)
 	return func(client netip.Addr, udp bool, now time.Time) bool { return l.admit(client, udp, now) == pass }

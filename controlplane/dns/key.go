@@ -12,46 +12,46 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Key is a TSIG key (RFC 8945). It writes itself as its name, so that its secret is in no log.
+// Key is a TSIG key (RFC 8945). It formats as its name so that the secret is never logged.
 type Key struct {
-	// Name and Algorithm are as TSIG records have them: lower case, with the final dot.
+	// Name and Algorithm are in canonical form: lowercase and fully qualified.
 	Name, Algorithm string
 	secret          string
 }
 
-// String is the key's name.
+// String returns the key's name.
 func (k Key) String() string { return k.Name }
 
-// GoString is the key's name.
+// GoString returns the key's name.
 func (k Key) GoString() string { return k.Name }
 
-// secrets is what the library verifies and signs with.
+// secrets returns the key in the form that miekg/dns expects.
 func (k Key) secrets() map[string]string { return map[string]string{k.Name: k.secret} }
 
-// maxKeyFile bounds a key file, minSecret the bytes of a secret.
+// maxKeyFile is the maximum key file size and minSecret the minimum secret size, in bytes.
 const (
 	maxKeyFile = 4 << 10
 	minSecret  = 16
 )
 
-// algorithms are those that a key may have; MD5 and SHA-1 are not among them.
+// algorithms are the supported algorithms. MD5 and SHA-1 are excluded.
 var algorithms = map[string]string{
 	"hmac-sha224": dns.HmacSHA224, "hmac-sha256": dns.HmacSHA256, "hmac-sha384": dns.HmacSHA384, "hmac-sha512": dns.HmacSHA512,
 }
 
-// ReadKey reads a key from a file of tsig-keygen's form, which other users of the machine must not be able to read.
+// ReadKey reads a key file in tsig-keygen format. The file must not be accessible to other users.
 func ReadKey(path string) (Key, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return Key{}, fmt.Errorf("read TSIG key: %w", err)
 	}
-	defer func() { _ = f.Close() }() // it is read only
+	defer func() { _ = f.Close() }() // read-only file
 	st, err := f.Stat()
 	if err != nil {
 		return Key{}, fmt.Errorf("read TSIG key: %w", err)
 	}
 	if st.Mode().Perm()&0o007 != 0 {
-		return Key{}, fleet.Invalid("tsig_key_file", "every user of this machine can read %s: chmod o= %[1]s", path)
+		return Key{}, fleet.Invalid("tsig_key_file", "%s is accessible to all users: run chmod o= %[1]s", path)
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	if err != nil {
@@ -64,22 +64,22 @@ func ReadKey(path string) (Key, error) {
 	return k, nil
 }
 
-// ParseKey reads a key as tsig-keygen writes it: key "name" { algorithm hmac-sha256; secret "base64"; };. No error holds
-// any of it.
+// ParseKey parses a key in tsig-keygen format: key "name" { algorithm hmac-sha256; secret "base64"; };. Errors never
+// include the input.
 func ParseKey(b []byte) (Key, error) {
-	bad := func(what string) (Key, error) {
-		return Key{}, fleet.Invalid("tsig_key_file", "%s: make a key with tsig-keygen -a hmac-sha256 NAME", what)
+	bad := func(problem string) (Key, error) {
+		return Key{}, fleet.Invalid("tsig_key_file", "%s: create a key with tsig-keygen -a hmac-sha256 NAME", problem)
 	}
 	if len(b) > maxKeyFile {
-		return bad(fmt.Sprintf("it has more than %d bytes", maxKeyFile))
+		return bad(fmt.Sprintf("the file exceeds %d bytes", maxKeyFile))
 	}
-	words := keyWords(string(b))
+	words := tokenize(string(b))
 	if len(words) < 4 || words[0] != "key" || words[2] != "{" {
-		return bad("it does not begin with: key NAME {")
+		return bad("the file does not begin with: key NAME {")
 	}
 	k := Key{Name: dns.CanonicalName(words[1])}
 	if _, ok := dns.IsDomainName(k.Name); !ok || k.Name == "." {
-		return bad("the key's name is not a DNS name")
+		return bad("the key name is not a valid DNS name")
 	}
 	rest := words[3:]
 	for len(rest) >= 3 && rest[2] == ";" && rest[0] != "}" {
@@ -89,30 +89,31 @@ func ParseKey(b []byte) (Key, error) {
 		case "secret":
 			k.secret = rest[1]
 		default:
-			return bad("it has more than an algorithm and a secret")
+			return bad("the key has fields other than algorithm and secret")
 		}
 		rest = rest[3:]
 	}
 	if len(rest) == 0 || rest[0] != "}" || len(rest) > 2 || len(rest) == 2 && rest[1] != ";" {
-		return bad("it does not end after one key")
+		return bad("the file must contain exactly one complete key")
 	}
 	if k.Algorithm == "" {
-		return bad("its algorithm is none of hmac-sha224, hmac-sha256, hmac-sha384 and hmac-sha512")
+		return bad("the algorithm must be hmac-sha224, hmac-sha256, hmac-sha384 or hmac-sha512")
 	}
 	if raw, err := base64.StdEncoding.DecodeString(k.secret); err != nil || len(raw) < minSecret {
-		return bad(fmt.Sprintf("its secret is not %d bytes or more in base64", minSecret))
+		return bad(fmt.Sprintf("the secret must be at least %d bytes, encoded in base64", minSecret))
 	}
 	return k, nil
 }
 
-// keyWords are the words of a key file: what is between white space, and each of { } ; without its quotes and comments.
-func keyWords(text string) []string {
+// tokenize splits a key file into words, braces and semicolons, dropping quotes and comments.
+func tokenize(text string) []string {
 	var words []string
 	for line := range strings.Lines(text) {
 		if i := strings.Index(line, "#"); i >= 0 {
 			line = line[:i]
 		}
-		if i := strings.Index(line, "//"); i >= 0 && strings.TrimSpace(line[:i]) == "" { // base64 has slashes too
+		// only at the start of a line, because base64 contains slashes
+		if i := strings.Index(line, "//"); i >= 0 && strings.TrimSpace(line[:i]) == "" {
 			line = line[:i]
 		}
 		line = strings.NewReplacer("{", " { ", "}", " } ", ";", " ; ", `"`, " ").Replace(line)

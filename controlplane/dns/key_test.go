@@ -14,37 +14,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestKeyFiles(t *testing.T) {
-	for _, tc := range []struct{ name, text, says string }{
-		{"as tsig-keygen writes it", keyText("transfer"), ""},
-		{"in one line, with comments", "# a key\n// of ours\nkey Transfer. { secret " + secret + "; algorithm HMAC-SHA256; }", ""},
+func TestParseKey(t *testing.T) {
+	for _, tc := range []struct{ name, text, wantErr string }{
+		{"tsig-keygen output", keyText("transfer"), ""},
+		{"single line with comments", "# a key\n// of ours\nkey Transfer. { secret " + secret + "; algorithm HMAC-SHA256; }", ""},
 		{"empty", "", "does not begin with"},
-		{"of something else", "options { directory \"/\"; };", "does not begin with"},
-		{"two keys", keyText("transfer") + keyText("b"), "after one key"},
-		{"with more than a key has", "key k { algorithm hmac-sha256; secret " + secret + "; mode 1; };", "more than an algorithm"},
-		{"of MD5", "key k { algorithm hmac-md5; secret " + secret + "; };", "its algorithm is none of"},
-		{"without an algorithm", "key k { secret " + secret + "; };", "its algorithm is none of"},
-		{"of a short secret", "key k { algorithm hmac-sha256; secret c2hvcnQ=; };", "16 bytes or more"},
-		{"of a secret that is none", "key k { algorithm hmac-sha256; secret !!!!; };", "base64"},
-		{"that breaks off", "key k { algorithm hmac-sha256; secret " + secret, "after one key"},
-		{"that is large", keyText("transfer") + strings.Repeat("#\n", 4000), "more than 4096 bytes"},
+		{"not a key", "options { directory \"/\"; };", "does not begin with"},
+		{"two keys", keyText("transfer") + keyText("b"), "exactly one complete key"},
+		{"unknown field", "key k { algorithm hmac-sha256; secret " + secret + "; mode 1; };", "fields other than algorithm"},
+		{"MD5", "key k { algorithm hmac-md5; secret " + secret + "; };", "the algorithm must be"},
+		{"without an algorithm", "key k { secret " + secret + "; };", "the algorithm must be"},
+		{"short secret", "key k { algorithm hmac-sha256; secret c2hvcnQ=; };", "at least 16 bytes"},
+		{"invalid secret", "key k { algorithm hmac-sha256; secret !!!!; };", "base64"},
+		{"truncated", "key k { algorithm hmac-sha256; secret " + secret, "exactly one complete key"},
+		{"oversized", keyText("transfer") + strings.Repeat("#\n", 4000), "exceeds 4096 bytes"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			k, err := dns.ParseKey([]byte(tc.text))
-			if tc.says == "" {
+			if tc.wantErr == "" {
 				if err != nil || k.Name != "transfer." || k.Algorithm != mdns.HmacSHA256 {
 					t.Errorf("%v %v", k, err)
 				}
 				return
 			}
-			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.says) || strings.Contains(err.Error(), secret) {
-				t.Errorf("%v does not say %q", err, tc.says)
+			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.wantErr) || strings.Contains(err.Error(), secret) {
+				t.Errorf("ParseKey() = %v, want an error containing %q", err, tc.wantErr)
 			}
 		})
 	}
 }
 
-func TestAKeyFileThatEverybodyCanReadIsRefused(t *testing.T) {
+func TestReadKey_RejectsWorldReadable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "k")
 	if err := os.WriteFile(path, []byte(keyText("transfer")), 0o600); err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestAKeyFileThatEverybodyCanReadIsRefused(t *testing.T) {
 	}
 }
 
-// FuzzParseKey holds that whatever stands in a key file, no error and no key shows what may be a secret.
+// FuzzParseKey checks that neither errors nor formatted keys can reveal a secret.
 func FuzzParseKey(f *testing.F) {
 	f.Add([]byte(keyText("transfer")))
 	f.Add([]byte("key a{algorithm hmac-sha512;secret " + secret + ";}"))
@@ -77,18 +77,18 @@ func FuzzParseKey(f *testing.F) {
 			t.Fatalf("%q %q", k.Name, k.Algorithm)
 		}
 		if text := fmt.Sprintf("%v%+v%#v%s", k, k, k, k); strings.ReplaceAll(text, k.Name, "") != "" {
-			t.Fatalf("a key writes more than its name: %q", text)
+			t.Fatalf("formatted key contains more than its name: %q", text)
 		}
 	})
 }
 
-// BenchmarkAnswers is one query from its bytes to the bytes of its answer.
+// BenchmarkAnswers measures unpacking a query, answering it and packing the response.
 func BenchmarkAnswers(b *testing.B) {
 	src := content()
 	for _, q := range []struct {
 		name, qname string
 		typ         uint16
-	}{{"address", "abc.edge.example.", mdns.TypeA}, {"of many edges", "many.edge.example.", mdns.TypeA}, {"absent", "nope.edge.example.", mdns.TypeA}} {
+	}{{"address", "abc.edge.example.", mdns.TypeA}, {"many edges", "many.edge.example.", mdns.TypeA}, {"absent", "nope.edge.example.", mdns.TypeA}} {
 		req := question(q.qname, q.typ)
 		req.SetEdns0(1232, false)
 		wire, err := req.Pack()

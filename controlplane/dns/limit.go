@@ -8,15 +8,15 @@ import (
 )
 
 const (
-	// clientBuckets is the size of the table of clients; clients that fall into one bucket share its rate, so that
-	// memory stays bounded whatever addresses are forged.
+	// clientBuckets is the size of the client hash table. Colliding clients share a bucket, which bounds memory under
+	// spoofing.
 	clientBuckets = 1 << 14
-	// slip is how often a limited query is answered with TC instead of nothing: a real client then asks again by TCP,
-	// and a forged one gains nothing, since the answer is as small as the question.
+	// slip makes every nth rate-limited query get a TC response instead of being dropped. A real client retries over
+	// TCP, and a spoofed query gains no amplification.
 	slip = 2
 )
 
-// verdict is what to do with a query.
+// verdict is the rate limiter's decision for a query.
 type verdict int
 
 const (
@@ -25,7 +25,7 @@ const (
 	drop
 )
 
-// bucket is a token bucket; burst is twice its rate.
+// bucket is a token bucket with a burst of twice its rate.
 type bucket struct {
 	tokens float64
 	last   time.Time
@@ -47,11 +47,11 @@ func (b *bucket) take(now time.Time, rate float64) bool {
 	return true
 }
 
-// limiter limits answers by UDP, which a forged source address could send to somebody else (response rate limiting),
-// and queries altogether.
+// limiter implements response rate limiting per UDP client network, against reflection attacks, and a total query
+// limit.
 type limiter struct {
 	perClient, total float64
-	unlimited        []netip.Prefix
+	exempt           []netip.Prefix
 	seed             maphash.Seed
 
 	mu      sync.Mutex
@@ -59,15 +59,15 @@ type limiter struct {
 	clients [clientBuckets]bucket
 }
 
-func newLimiter(perClient, total int, unlimited []netip.Prefix) *limiter {
-	return &limiter{perClient: float64(perClient), total: float64(total), unlimited: unlimited, seed: maphash.MakeSeed()}
+func newLimiter(perClient, total int, exempt []netip.Prefix) *limiter {
+	return &limiter{perClient: float64(perClient), total: float64(total), exempt: exempt, seed: maphash.MakeSeed()}
 }
 
-// admit judges one query. TCP clients have proved their address and are only counted in the total. What is over a client's
-// rate is not in the total: one client that sends more than that would keep all others from their answers.
+// admit decides how to handle a query. TCP clients cannot spoof their address and only count toward the total. Queries
+// over the client limit do not count toward the total, so one client cannot starve the others.
 func (l *limiter) admit(client netip.Addr, udp bool, now time.Time) verdict {
 	client = client.Unmap().WithZone("")
-	for _, p := range l.unlimited {
+	for _, p := range l.exempt {
 		if p.Contains(client) {
 			return pass
 		}
@@ -86,12 +86,12 @@ func (l *limiter) admit(client netip.Addr, udp bool, now time.Time) verdict {
 	return v
 }
 
-// prefix is the network of an address (not IPv4-mapped, without a zone) that a forger could pick addresses from: /24 or /56.
+// prefix returns the /24 or /56 network of a, which must be unmapped and have no zone.
 func prefix(a netip.Addr) netip.Prefix {
 	bits := 24
 	if a.Is6() {
 		bits = 56
 	}
-	p, _ := a.Prefix(bits) // fails for the zero address only, whose zero prefix is as good a key
+	p, _ := a.Prefix(bits) // only fails for the zero address, for which the zero prefix is a valid key
 	return p
 }

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// boundedListener closes what connects over its limit at once, instead of letting connections pile up: each costs a
-// goroutine, and resolvers ask again.
+// boundedListener immediately closes connections over its limit. Each connection costs a goroutine, and resolvers
+// retry.
 type boundedListener struct {
 	net.Listener
 	slots chan struct{}
@@ -23,12 +23,12 @@ func (l *boundedListener) Accept() (net.Conn, error) {
 		case l.slots <- struct{}{}:
 			return &boundedConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
 		default:
-			_ = c.Close() // nothing was promised to this client
+			_ = c.Close() // over the limit
 		}
 	}
 }
 
-// boundedConn gives its slot back when it is closed.
+// boundedConn releases its slot on Close.
 type boundedConn struct {
 	net.Conn
 	release func()

@@ -13,26 +13,27 @@ import (
 )
 
 const (
-	// notifyPause is the least time between two looks at the zone; looks at a large zone take at most a twentieth of the time.
-	notifyPause = time.Second
-	notifyShare = 20
-	// notifyRetry is the first pause after a NOTIFY that was not answered; it doubles up to notifyRetryMax.
+	// notifyInterval is the minimum time between checks for zone changes. For a large zone, the interval is notifyShare
+	// times the duration of a check.
+	notifyInterval = time.Second
+	notifyShare    = 20
+	// notifyRetry is the initial backoff after a failed NOTIFY. It doubles up to notifyRetryMax.
 	notifyRetry    = time.Second
 	notifyRetryMax = time.Minute
 )
 
-// PeerStatus is how this server stands with another one.
+// PeerStatus is the synchronization status of another name server.
 type PeerStatus struct {
 	Addr string
-	// Serial is what it was told or given last, at At.
+	// Serial is the last serial successfully sent to the peer, at time At.
 	Serial uint32
 	At     time.Time
-	// Err is why the last attempt did not succeed.
+	// Err is the error of the last attempt, or nil.
 	Err error
 }
 
-// notifier tells the secondaries (RFC 1996) when the content of the zone has changed, which it looks for itself: serials
-// also grow without.
+// notifier sends NOTIFY (RFC 1996) to the secondaries when the zone changes. It compares content hashes, because the
+// serial also increases without a change.
 type notifier struct {
 	s *Server
 
@@ -40,11 +41,11 @@ type notifier struct {
 	peers []PeerStatus
 }
 
-// due is what is to be told to one secondary.
-type due struct {
+// pendingNotify is the retry state for one secondary.
+type pendingNotify struct {
 	pending bool
 	at      time.Time
-	pause   time.Duration
+	backoff time.Duration
 }
 
 func newNotifier(s *Server) *notifier {
@@ -56,24 +57,24 @@ func newNotifier(s *Server) *notifier {
 }
 
 func (n *notifier) run(ctx context.Context) error {
-	var told uint64
+	var notified uint64
 	var serial uint32
 	known := false
-	todo := make([]due, len(n.peers))
-	pause := notifyPause
+	todo := make([]pendingNotify, len(n.peers))
+	pause := notifyInterval
 	for {
 		if apex := n.s.o.Source.Apex(); apex.Zone != "" && (!known || apex.Serial != serial) {
-			began := time.Now()
+			start := time.Now()
 			content := digest(n.s.o.Source, apex, n.s.o.TTL)
-			pause = max(notifyPause, notifyShare*time.Since(began))
-			if serial = apex.Serial; !known || content != told {
-				known, told = true, content
+			pause = max(notifyInterval, notifyShare*time.Since(start))
+			if serial = apex.Serial; !known || content != notified {
+				known, notified = true, content
 				for i := range todo {
-					todo[i] = due{pending: true}
+					todo[i] = pendingNotify{pending: true}
 				}
 			}
 		}
-		n.tell(ctx, todo)
+		n.notifyDue(ctx, todo)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -82,30 +83,30 @@ func (n *notifier) run(ctx context.Context) error {
 	}
 }
 
-// tell notifies the secondaries that are due, side by side.
-func (n *notifier) tell(ctx context.Context, todo []due) {
-	var asked sync.WaitGroup
+// notifyDue concurrently notifies the secondaries that are due.
+func (n *notifier) notifyDue(ctx context.Context, todo []pendingNotify) {
+	var wg sync.WaitGroup
 	for i := range todo {
 		if !todo[i].pending || time.Now().Before(todo[i].at) {
 			continue
 		}
-		asked.Go(func() {
+		wg.Go(func() {
 			serial, err := n.notify(ctx, n.s.o.Secondaries[i])
 			n.mu.Lock()
 			defer n.mu.Unlock()
 			if n.peers[i].Err = err; err == nil {
 				n.peers[i].Serial, n.peers[i].At = serial, time.Now()
-				todo[i] = due{}
+				todo[i] = pendingNotify{}
 				return
 			}
-			todo[i].pause = min(max(notifyRetry, 2*todo[i].pause), notifyRetryMax)
-			todo[i].at = time.Now().Add(todo[i].pause)
+			todo[i].backoff = min(max(notifyRetry, 2*todo[i].backoff), notifyRetryMax)
+			todo[i].at = time.Now().Add(todo[i].backoff)
 			if ctx.Err() == nil {
-				n.s.o.Telemetry.Logger.WarnContext(ctx, "secondary not notified, trying again", "secondary", n.peers[i].Addr, "err", err)
+				n.s.o.Telemetry.Logger.WarnContext(ctx, "failed to notify secondary, retrying", "secondary", n.peers[i].Addr, "err", err)
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 }
 
 func (n *notifier) notify(ctx context.Context, sec Secondary) (uint32, error) {
@@ -120,7 +121,7 @@ func (n *notifier) notify(ctx context.Context, sec Secondary) (uint32, error) {
 	case err != nil:
 		return 0, fmt.Errorf("notify %s: %w", sec.Addr, err)
 	case r.Rcode != dns.RcodeSuccess:
-		return 0, fleet.NewError(fleet.ErrUnavailable, "", "%s answers NOTIFY with %s: is this member among its primaries, and the key %s the same?", sec.Addr, dns.RcodeToString[r.Rcode], sec.Key.Name)
+		return 0, fleet.NewError(fleet.ErrUnavailable, "", "%s answered NOTIFY with %s: check that it lists this member as a primary and uses the same key %s", sec.Addr, dns.RcodeToString[r.Rcode], sec.Key.Name)
 	}
 	return apex.Serial, nil
 }
@@ -131,11 +132,11 @@ func (n *notifier) status() []PeerStatus {
 	return append([]PeerStatus(nil), n.peers...)
 }
 
-// digest is the same for the same records.
+// digest returns a hash of the zone's records.
 func digest(src Source, apex Apex, ttl time.Duration) uint64 {
 	sum := fnv.New64a()
 	for rr := range Records(src, apex, ttl) {
-		_, _ = sum.Write([]byte(rr.String())) // it never fails
+		_, _ = sum.Write([]byte(rr.String())) // hash writes never fail
 	}
 	return sum.Sum64()
 }

@@ -17,52 +17,51 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// PushSource is a Source that also knows which labels were ever issued, also those that are gone.
+// PushSource is a Source that also reports whether a label was ever issued, even if its host was deleted.
 type PushSource interface {
 	Source
 	Issued(label string) bool
 }
 
-// Push keeps our records in the zone of an outside primary (RFC 2136): at first, after an error and every so often it
-// transfers the zone and repairs what is not as it should be; in between it sends what has changed. Records of its own are
-// the addresses and CAA of labels that were issued here and their DCV names' TXT; it touches nothing else, neither SOA and
-// NS nor names that others have put there.
+// Push maintains the hosts' records on an external primary with dynamic updates (RFC 2136). It reconciles against a
+// zone transfer at startup, after an error and every Interval, and sends incremental changes in between. It manages
+// only the address, CAA and DCV TXT records of issued labels, and never modifies other records.
 type Push struct {
 	Source PushSource
-	// Server is the outside primary, which must allow transfers and updates with Key.
+	// Server is the external primary, which must allow transfers and updates with Key.
 	Server netip.AddrPort
 	Key    Key
-	// TTL is that of hosts' addresses; Every is the time between two repairs.
-	TTL, Every time.Duration
-	Logger     *slog.Logger
+	// TTL is the TTL of host records. Interval is the time between full reconciliations.
+	TTL, Interval time.Duration
+	Logger        *slog.Logger
 
 	mu     sync.Mutex
 	status PeerStatus
 }
 
 const (
-	// pushPause is the least time between two updates, pushRetry the first pause after an error, which doubles up to
+	// pushPause is the minimum time between updates. pushRetry is the initial backoff, which doubles up to
 	// pushRetryMax.
 	pushPause    = 250 * time.Millisecond
 	pushRetry    = time.Second
 	pushRetryMax = time.Minute
-	// pushTimeout bounds one exchange; pushBatch the bytes of one update.
+	// pushTimeout limits one exchange, and pushBatch the size of one update in bytes.
 	pushTimeout = 5 * time.Second
 	pushBatch   = 16 << 10
-	// maxPushed bounds the records that are taken of the outside zone.
+	// maxPushed limits the number of records read from the external zone.
 	maxPushed = 2_000_000
 )
 
-// rrset names the records of one name and type.
+// rrset identifies a record set by name and type.
 type rrset struct {
 	name string
 	typ  uint16
 }
 
-// Run pushes until ctx ends.
+// Run pushes changes until ctx is done.
 func (p *Push) Run(ctx context.Context) error {
 	var have map[rrset][]dns.RR
-	var full time.Time
+	var lastFull time.Time
 	var serial uint32
 	pause := pushPause
 	for {
@@ -70,18 +69,18 @@ func (p *Push) Run(ctx context.Context) error {
 		var err error
 		switch now := time.Now(); {
 		case apex.Zone == "":
-		case have == nil || now.Sub(full) >= p.Every:
+		case have == nil || now.Sub(lastFull) >= p.Interval:
 			if have, err = p.fetch(ctx, apex); err == nil {
-				full = now
+				lastFull = now
 				serial = apex.Serial
-				have, err = p.bring(ctx, apex, have)
+				have, err = p.reconcile(ctx, apex, have)
 			}
 		case apex.Serial != serial:
 			serial = apex.Serial
-			have, err = p.bring(ctx, apex, have)
+			have, err = p.reconcile(ctx, apex, have)
 		}
-		if pause = p.note(ctx, apex.Serial, pause, err); err != nil {
-			have = nil // what is there is not known
+		if pause = p.recordResult(ctx, apex.Serial, pause, err); err != nil {
+			have = nil // the remote state is unknown
 		}
 		select {
 		case <-ctx.Done():
@@ -91,7 +90,7 @@ func (p *Push) Run(ctx context.Context) error {
 	}
 }
 
-// Status says how it stands with the outside primary.
+// Status returns the synchronization status of the external primary.
 func (p *Push) Status() PeerStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -99,8 +98,8 @@ func (p *Push) Status() PeerStatus {
 	return p.status
 }
 
-// note keeps the status, and returns how long to wait.
-func (p *Push) note(ctx context.Context, serial uint32, pause time.Duration, err error) time.Duration {
+// recordResult updates the status and returns the delay before the next attempt.
+func (p *Push) recordResult(ctx context.Context, serial uint32, pause time.Duration, err error) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.status.Err = err; err == nil {
@@ -108,16 +107,16 @@ func (p *Push) note(ctx context.Context, serial uint32, pause time.Duration, err
 		return pushPause
 	}
 	if ctx.Err() == nil {
-		p.Logger.WarnContext(ctx, "zone not pushed, trying again", "primary", p.Server, "err", err)
+		p.Logger.WarnContext(ctx, "failed to push zone, retrying", "primary", p.Server, "err", err)
 	}
 	return min(max(2*pause, pushRetry), pushRetryMax)
 }
 
-// desired are our records as they should be.
+// desired returns the managed records that the zone should contain.
 func (p *Push) desired(apex Apex) map[rrset][]dns.RR {
 	out := map[rrset][]dns.RR{}
 	for rr := range Records(p.Source, apex, p.TTL) {
-		if p.own(rr, apex) {
+		if p.manages(rr, apex) {
 			k := rrset{strings.ToLower(rr.Header().Name), rr.Header().Rrtype}
 			out[k] = append(out[k], rr)
 		}
@@ -125,8 +124,8 @@ func (p *Push) desired(apex Apex) map[rrset][]dns.RR {
 	return out
 }
 
-// own reports whether a record of the zone is one of ours.
-func (p *Push) own(rr dns.RR, apex Apex) bool {
+// manages reports whether rr is a record that Push manages.
+func (p *Push) manages(rr dns.RR, apex Apex) bool {
 	labels, below := relative(rr.Header().Name, string(apex.Zone))
 	switch typ := rr.Header().Rrtype; {
 	case !below:
@@ -139,7 +138,7 @@ func (p *Push) own(rr dns.RR, apex Apex) bool {
 	return false
 }
 
-// fetch transfers the outside zone and returns those of its records that are ours.
+// fetch transfers the external zone and returns its managed records.
 func (p *Push) fetch(ctx context.Context, apex Apex) (map[rrset][]dns.RR, error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(string(apex.Zone)))
 	m.SetTsig(p.Key.Name, p.Key.Algorithm, fudge, time.Now().Unix())
@@ -155,25 +154,25 @@ func (p *Push) fetch(ctx context.Context, apex Apex) (map[rrset][]dns.RR, error)
 			err = errors.Join(err, e.Error)
 		}
 		if n += len(e.RR); n > maxPushed || ctx.Err() != nil {
-			err = errors.Join(err, ctx.Err(), fleet.NewError(fleet.ErrTooLarge, "", "more than %d records, or interrupted", maxPushed))
-			_ = t.Close() // the transfer is given up
+			err = errors.Join(err, ctx.Err(), fleet.NewError(fleet.ErrTooLarge, "", "the transfer exceeded %d records or was interrupted", maxPushed))
+			_ = t.Close() // abort the transfer
 			break
 		}
 		for _, rr := range e.RR {
-			if p.own(rr, apex) {
+			if p.manages(rr, apex) {
 				k := rrset{strings.ToLower(rr.Header().Name), rr.Header().Rrtype}
 				out[k] = append(out[k], rr)
 			}
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("transfer %s from %s: %w; does it allow transfers with the key %s?", apex.Zone, p.Server, err, p.Key.Name)
+		return nil, fmt.Errorf("transfer %s from %s: %w; check that it allows transfers with key %s", apex.Zone, p.Server, err, p.Key.Name)
 	}
 	return out, nil
 }
 
-// bring makes the outside zone have what it should, given what it has, and returns what it has then.
-func (p *Push) bring(ctx context.Context, apex Apex, have map[rrset][]dns.RR) (map[rrset][]dns.RR, error) {
+// reconcile sends the updates that turn have into the desired records, and returns the desired records.
+func (p *Push) reconcile(ctx context.Context, apex Apex, have map[rrset][]dns.RR) (map[rrset][]dns.RR, error) {
 	want := p.desired(apex)
 	names := map[rrset]bool{}
 	for k := range have {
@@ -188,9 +187,9 @@ func (p *Push) bring(ctx context.Context, apex Apex, have map[rrset][]dns.RR) (m
 		}
 		return int(a.typ) - int(b.typ)
 	})
-	m, size := p.update(apex), 0
+	m, size := p.newUpdate(apex), 0
 	for _, k := range keys {
-		if same(have[k], want[k]) {
+		if equalRecords(have[k], want[k]) {
 			continue
 		}
 		if len(have[k]) > 0 {
@@ -205,7 +204,7 @@ func (p *Push) bring(ctx context.Context, apex Apex, have map[rrset][]dns.RR) (m
 			if err := p.send(ctx, m); err != nil {
 				return nil, err
 			}
-			m, size = p.update(apex), 0
+			m, size = p.newUpdate(apex), 0
 		}
 	}
 	if size == 0 {
@@ -214,7 +213,7 @@ func (p *Push) bring(ctx context.Context, apex Apex, have map[rrset][]dns.RR) (m
 	return want, p.send(ctx, m)
 }
 
-func (p *Push) update(apex Apex) *dns.Msg {
+func (p *Push) newUpdate(apex Apex) *dns.Msg {
 	return new(dns.Msg).SetUpdate(dns.Fqdn(string(apex.Zone)))
 }
 
@@ -226,15 +225,15 @@ func (p *Push) send(ctx context.Context, m *dns.Msg) error {
 	case err != nil:
 		return fmt.Errorf("update %s: %w", p.Server, err)
 	case r.Rcode != dns.RcodeSuccess:
-		return fleet.NewError(fleet.ErrDenied, "", "%s answers an update with %s: does it serve the zone as primary, and allow updates with the key %s?", p.Server, dns.RcodeToString[r.Rcode], p.Key.Name)
+		return fleet.NewError(fleet.ErrDenied, "", "%s answered an update with %s: check that it is the zone's primary and allows updates with key %s", p.Server, dns.RcodeToString[r.Rcode], p.Key.Name)
 	case r.IsTsig() == nil:
-		return fleet.NewError(fleet.ErrDenied, "", "%s did not sign its answer to an update: something between answers for it", p.Server)
+		return fleet.NewError(fleet.ErrDenied, "", "%s did not sign its update response: the connection may be intercepted", p.Server)
 	}
 	return nil
 }
 
-// same reports whether two lists have the same records, in whatever order.
-func same(a, b []dns.RR) bool {
+// equalRecords reports whether a and b contain the same records in any order.
+func equalRecords(a, b []dns.RR) bool {
 	if len(a) != len(b) {
 		return false
 	}

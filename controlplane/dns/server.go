@@ -19,40 +19,40 @@ import (
 )
 
 const (
-	// tcpTimeout bounds how long a TCP client may be idle, tcpQueries how much it may ask.
+	// tcpTimeout limits the idle time of a TCP connection, and tcpQueries its number of queries.
 	tcpTimeout = 5 * time.Second
 	tcpQueries = 64
-	// maxTCP bounds TCP connections at once.
+	// maxTCP limits concurrent TCP connections.
 	maxTCP = 512
-	// stopTimeout bounds waiting for answers under way when the server stops.
+	// stopTimeout limits the wait for in-flight queries on shutdown.
 	stopTimeout = 2 * time.Second
 )
 
-// DefaultTTL is how long resolvers may remember the addresses of a host.
+// DefaultTTL is the default TTL of host address records.
 const DefaultTTL = 20 * time.Second
 
-// Options configure a Server.
+// Options configures a Server.
 type Options struct {
-	// Listen is the host:port for UDP and TCP; port 0 picks one that is free for both.
+	// Listen is the host:port for UDP and TCP. Port 0 selects a port that is free for both.
 	Listen string
-	// Source is what the zone contains; required.
+	// Source provides the zone's content. It is required.
 	Source    Source
 	Telemetry *observability.Telemetry
-	// TTL is how long resolvers may remember the addresses of a host; 20 s by default.
+	// TTL is the TTL of host address records. The default is DefaultTTL.
 	TTL time.Duration
-	// RateLimit is how many UDP answers a second one client network (/24, /56) gets; 200 by default.
+	// RateLimit is the maximum number of UDP responses per second per client network (/24 or /56). The default is 200.
 	RateLimit int
-	// Secondaries may transfer the zone, and are notified of changes; nobody else may.
+	// Secondaries are the only servers that may transfer the zone. They are notified of changes.
 	Secondaries []Secondary
-	// MaxRate is how many queries a second are answered altogether; 20,000 by default.
+	// MaxRate is the maximum total number of queries per second. The default is 20,000.
 	MaxRate int
-	// Unlimited are networks for which no rate limit holds.
-	Unlimited []netip.Prefix
+	// RateLimitExempt are the networks that are exempt from rate limits.
+	RateLimitExempt []netip.Prefix
 }
 
 func (o *Options) validate() error {
 	if o.Source == nil || o.Telemetry == nil {
-		return fleet.Invalid("dns", "the DNS server needs a source and telemetry")
+		return fleet.Invalid("dns", "the DNS server requires a source and telemetry")
 	}
 	if o.TTL == 0 {
 		o.TTL = DefaultTTL
@@ -69,35 +69,35 @@ func (o *Options) validate() error {
 	return nil
 }
 
-// Server is a bound authoritative name server.
+// Server is an authoritative name server with bound sockets.
 type Server struct {
 	o       Options
 	udp     []*net.UDPConn
 	tcp     net.Listener
 	limits  *limiter
 	queries metric.Int64Counter
-	// outcomes are the attributes of queries.
+	// outcomes caches the metric attributes of each query outcome.
 	outcomes map[string]metric.AddOption
-	// transfers holds a place for each transfer under way.
+	// transfers is a semaphore for zone transfers.
 	transfers     chan struct{}
 	transfersDone metric.Int64Counter
 	notifier      *notifier
 }
 
-// Listen binds UDP and TCP on the same port. The error of a port that is taken says what to do about it.
+// Listen binds UDP and TCP on the same port.
 func Listen(o Options) (*Server, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	s := &Server{
-		o: o, limits: newLimiter(o.RateLimit, o.MaxRate, o.Unlimited), queries: o.Telemetry.Counter("edgefleet_dns_queries_total"), outcomes: map[string]metric.AddOption{},
+		o: o, limits: newLimiter(o.RateLimit, o.MaxRate, o.RateLimitExempt), queries: o.Telemetry.Counter("edgefleet_dns_queries_total"), outcomes: map[string]metric.AddOption{},
 		transfers: make(chan struct{}, maxTransfers), transfersDone: o.Telemetry.Counter("edgefleet_dns_transfers_total"),
 	}
 	for _, o := range []string{"panic", "dropped", "slipped", "nodata", "answered", "nxdomain", "refused", "malformed"} {
 		s.outcomes[o] = metric.WithAttributeSet(attribute.NewSet(attribute.String("outcome", o)))
 	}
 	s.notifier = newNotifier(s)
-	// A port that the kernel picked for TCP may be taken for UDP: try others.
+	// The port that the kernel picked for TCP may be in use for UDP, so retry.
 	var err error
 	for range 8 {
 		if err = s.bind(); !errors.Is(err, syscall.EADDRINUSE) || !anyPort(o.Listen) {
@@ -105,7 +105,7 @@ func Listen(o Options) (*Server, error) {
 		}
 	}
 	if err != nil {
-		return nil, explain(o.Listen, err)
+		return nil, listenError(o.Listen, err)
 	}
 	return s, nil
 }
@@ -115,7 +115,7 @@ func (s *Server) bind() error {
 	if err != nil {
 		return err
 	}
-	udp, err := listenUDP(tcp.Addr().(*net.TCPAddr).AddrPort()) //nolint:forcetypeassert // what "tcp" gives
+	udp, err := listenUDP(tcp.Addr().(*net.TCPAddr).AddrPort()) //nolint:forcetypeassert // guaranteed for "tcp"
 	if err != nil {
 		return errors.Join(err, tcp.Close())
 	}
@@ -128,22 +128,22 @@ func anyPort(listen string) bool {
 	return err == nil && port == "0"
 }
 
-func explain(listen string, err error) error {
+func listenError(listen string, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fleet.NewError(fleet.ErrConflict, "dns_listen", "DNS address %s is taken by another program: stop that one "+
-			"(systemd-resolved: set DNSStubListener=no in /etc/systemd/resolved.conf and restart it), or set dns_listen to a public address of this machine", listen)
+		return fleet.NewError(fleet.ErrConflict, "dns_listen", "DNS address %s is in use by another process: stop it (for systemd-resolved, set DNSStubListener=no "+
+			"in /etc/systemd/resolved.conf and restart it) or set dns_listen to a public address of this machine", listen)
 	case errors.Is(err, syscall.EACCES):
-		return fleet.NewError(fleet.ErrDenied, "dns_listen", "DNS address %s needs the right to bind low ports: "+
-			"run under the packaged systemd unit (CAP_NET_BIND_SERVICE), or set dns_listen to a port over 1023", listen)
+		return fleet.NewError(fleet.ErrDenied, "dns_listen", "no permission to bind DNS address %s: run under the packaged systemd unit (CAP_NET_BIND_SERVICE) or "+
+			"set dns_listen to a port above 1023", listen)
 	}
 	return fmt.Errorf("listen for DNS on %s (dns_listen): %w", listen, err)
 }
 
-// Addr is where the server listens, by UDP and TCP.
+// Addr returns the server's UDP and TCP address.
 func (s *Server) Addr() netip.AddrPort { return s.tcp.Addr().(*net.TCPAddr).AddrPort() }
 
-// Run serves until ctx ends, and then closes the sockets. It is called once.
+// Run serves until ctx is done and then closes the sockets. It may be called only once.
 func (s *Server) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	servers := []*dns.Server{
@@ -172,7 +172,7 @@ func (s *Server) Run(ctx context.Context) error {
 			return nil
 		})
 		g.Go(func() error {
-			// Shutdown does nothing before the server has started.
+			// Shutdown has no effect before the server has started.
 			select {
 			case <-started:
 			case <-done:
@@ -185,7 +185,7 @@ func (s *Server) Run(ctx context.Context) error {
 			}
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 			defer cancel()
-			// A client that does not read its answer is cut off by the deadline; that is no error of ours.
+			// A timeout only means that a slow client was disconnected.
 			_ = server.ShutdownContext(stop)
 			return nil
 		})
@@ -193,7 +193,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// Close releases the sockets of a server that was never run; Run does it itself.
+// Close closes the sockets of a server on which Run was never called.
 func (s *Server) Close() error {
 	errs := []error{s.tcp.Close()}
 	for _, c := range s.udp {
@@ -202,17 +202,17 @@ func (s *Server) Close() error {
 	return errors.Join(errs...)
 }
 
-// serve answers one query. A panic costs that answer only.
+// serve answers one query. A panic is recovered and answered with SERVFAIL.
 func (s *Server) serve(w dns.ResponseWriter, req *dns.Msg) {
 	ctx := context.Background()
 	defer func() {
 		if p := recover(); p != nil {
 			s.count(ctx, "panic")
-			s.o.Telemetry.Logger.ErrorContext(ctx, "dns answer panicked", "err", fmt.Sprint(p))
+			s.o.Telemetry.Logger.ErrorContext(ctx, "panic while answering DNS query", "err", fmt.Sprint(p))
 			s.reply(ctx, w, new(dns.Msg).SetRcode(req, dns.RcodeServerFailure))
 		}
 	}()
-	client, udp := source(w.RemoteAddr())
+	client, udp := clientAddr(w.RemoteAddr())
 	var m *dns.Msg
 	switch s.limits.admit(client, udp, time.Now()) {
 	case drop:
@@ -234,14 +234,15 @@ func (s *Server) serve(w dns.ResponseWriter, req *dns.Msg) {
 	s.reply(ctx, w, m)
 }
 
-// isTransfer reports whether a query asks for the whole zone.
+// isTransfer reports whether req is an AXFR or IXFR query.
 func isTransfer(req *dns.Msg) bool {
 	return req.Opcode == dns.OpcodeQuery && len(req.Question) == 1 && (req.Question[0].Qtype == dns.TypeAXFR || req.Question[0].Qtype == dns.TypeIXFR)
 }
 
-// answerSigned answers a query, signed as it was: a secondary takes nothing else. One with a wrong signature gets NOTAUTH.
+// answerSigned answers a query and signs the response if the query was signed, as secondaries require. An invalid
+// signature gets NOTAUTH.
 func (s *Server) answerSigned(w dns.ResponseWriter, req *dns.Msg, size int) *dns.Msg {
-	key, attempted, ok := s.signed(w, req)
+	key, attempted, ok := s.verifyTSIG(w, req)
 	switch {
 	case !attempted:
 		return answer(s.o.Source, s.o.TTL, req, size)
@@ -251,12 +252,12 @@ func (s *Server) answerSigned(w dns.ResponseWriter, req *dns.Msg, size int) *dns
 	return s.sign(answer(s.o.Source, s.o.TTL, req, max(size-tsigSize, dns.MinMsgSize-tsigSize)), key, true)
 }
 
-// Secondaries says how this server stands with each secondary.
+// Secondaries returns the notification status of each secondary.
 func (s *Server) Secondaries() []PeerStatus { return s.notifier.status() }
 
 func (s *Server) reply(ctx context.Context, w dns.ResponseWriter, m *dns.Msg) {
 	if err := w.WriteMsg(m); err != nil {
-		s.o.Telemetry.Logger.DebugContext(ctx, "dns answer not sent", "err", err)
+		s.o.Telemetry.Logger.DebugContext(ctx, "failed to send DNS response", "err", err)
 	}
 }
 
@@ -279,7 +280,7 @@ func outcome(m *dns.Msg) string {
 	return "malformed"
 }
 
-// maxSize is how many bytes the answer may have.
+// maxSize returns the maximum response size in bytes.
 func maxSize(req *dns.Msg, udp bool) int {
 	if !udp {
 		return dns.MaxMsgSize
@@ -290,7 +291,7 @@ func maxSize(req *dns.Msg, udp bool) int {
 	return dns.MinMsgSize
 }
 
-func source(a net.Addr) (client netip.Addr, udp bool) {
+func clientAddr(a net.Addr) (client netip.Addr, udp bool) {
 	switch a := a.(type) {
 	case *peer:
 		return a.addr.Addr(), true

@@ -8,62 +8,63 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Withdrawn are the regions that are out of DNS.
+// Withdrawn contains the regions that are withdrawn from DNS.
 type Withdrawn = map[fleet.RegionName]*fleet.RegionWithdrawal
 
-// Advance returns what a set should be now, and when it is to be looked at again (zero: when something changes). nodes are
-// those of its group and regions; known is false for a set that is new. The time is the leader's.
+// Advance returns the next state of a record set and the time at which to evaluate it again, or zero if only a change
+// requires that. nodes are the nodes of the set's group and regions, known is false for a new set, and now is the
+// leader's time.
 //
-// A node that was never in the set joins it as soon as it is healthy. One that left, for whatever reason, bakes: it must
-// stay healthy for that long first, unless the set has nobody else. When more than half of the nodes that should serve are
-// not healthy, nobody leaves for its health: that many failures are more likely ours (a cut between control plane and
-// edge) than theirs, and edges serve without us.
+// A new node joins as soon as it is healthy. A removed node must stay healthy for the bake time before it returns,
+// unless the set would be empty. If more than half of the eligible nodes are unhealthy, the panic threshold suspends
+// health-based removal. So many failures suggest a partition from the control plane, which does not stop nodes from
+// serving.
 func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn, bake time.Duration, now time.Time) (fleet.DNSSet, time.Time) {
 	p := newPlan(set, nodes, withdrawn)
 	next := fleet.DNSSet{Key: set.Key, Group: set.Group, Regions: set.Regions, Meta: set.Meta}
-	if 2*p.healthy < p.should {
-		next.Frozen = &fleet.DNSFreeze{Since: now, Healthy: p.healthy, Expected: p.should}
+	if 2*p.healthy < p.expected {
+		next.Frozen = &fleet.DNSFreeze{Since: now, Healthy: p.healthy, Expected: p.expected}
 		if set.Frozen != nil {
 			next.Frozen.Since = set.Frozen.Since
 		}
 	}
 	if !known && next.Frozen != nil {
-		// There is no last good set: who should serve does.
-		for _, n := range p.wanted {
+		// Without a last known good set, use all eligible nodes.
+		for _, n := range p.eligible {
 			next.Nodes = append(next.Nodes, n.ID)
 		}
 		slices.Sort(next.Nodes)
 		return next, time.Time{}
 	}
 	var wake time.Time
-	for _, n := range p.wanted {
-		out, left := p.out[n.ID]
+	for _, n := range p.eligible {
+		out, wasRemoved := p.out[n.ID]
 		switch {
-		case n.Healthy() && !left, p.in[n.ID] && next.Frozen != nil:
+		case n.Healthy() && !wasRemoved, p.in[n.ID] && next.Frozen != nil:
 			next.Nodes = append(next.Nodes, n.ID)
 		case p.in[n.ID]:
-			next.Removed = append(next.Removed, fleet.DNSRemoval{Node: n.ID, At: now, Reason: ailment(n)})
-		case left && n.Healthy() && !out.ReturnsAt.IsZero() && !now.Before(out.ReturnsAt):
+			next.Removed = append(next.Removed, fleet.DNSRemoval{Node: n.ID, At: now, Reason: unhealthyReason(n)})
+		case wasRemoved && n.Healthy() && !out.ReturnsAt.IsZero() && !now.Before(out.ReturnsAt):
 			next.Nodes = append(next.Nodes, n.ID)
-		case left:
+		case wasRemoved:
 			if !n.Healthy() {
-				out.ReturnsAt, out.Reason = time.Time{}, ailment(n)
+				out.ReturnsAt, out.Reason = time.Time{}, unhealthyReason(n)
 			} else if out.ReturnsAt.IsZero() {
 				out.ReturnsAt = now.Add(bake)
 			}
 			next.Removed = append(next.Removed, out)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(p.off)) {
-		if out, left := p.out[id]; left || p.in[id] {
-			if !left {
+	for _, id := range slices.Sorted(maps.Keys(p.excluded)) {
+		if out, wasRemoved := p.out[id]; wasRemoved || p.in[id] {
+			if !wasRemoved {
 				out = fleet.DNSRemoval{Node: id, At: now}
 			}
-			out.Reason, out.ReturnsAt = p.off[id], time.Time{}
+			out.Reason, out.ReturnsAt = p.excluded[id], time.Time{}
 			next.Removed = append(next.Removed, out)
 		}
 	}
-	if len(next.Nodes) == 0 { // better one that has not baked than none
+	if len(next.Nodes) == 0 { // prefer baking nodes to an empty set
 		for i, o := range next.Removed {
 			if !o.ReturnsAt.IsZero() {
 				next.Nodes, next.Removed[i].Node = append(next.Nodes, o.Node), ""
@@ -93,26 +94,26 @@ func compare(a, b fleet.NodeID) int {
 	return 0
 }
 
-func ailment(n fleet.Node) string {
+func unhealthyReason(n fleet.Node) string {
 	if n.Observed.State != fleet.NodeUp {
 		return fleet.DNSRemovedDown
 	}
 	return fleet.DNSRemovedNotServing
 }
 
-// plan is the nodes of a set by what is wanted of them.
+// plan classifies the nodes of a record set.
 type plan struct {
-	// wanted should be in DNS, of which there are should, and of these some healthy.
-	wanted          []fleet.Node
-	should, healthy int
-	// off are those that should not, and why.
-	off map[fleet.NodeID]string
-	in  map[fleet.NodeID]bool
-	out map[fleet.NodeID]fleet.DNSRemoval
+	// eligible are the nodes that should be in DNS. expected is their number, and healthy the number of healthy ones.
+	eligible          []fleet.Node
+	expected, healthy int
+	// excluded maps the nodes that must not be in DNS to the reason.
+	excluded map[fleet.NodeID]string
+	in       map[fleet.NodeID]bool
+	out      map[fleet.NodeID]fleet.DNSRemoval
 }
 
 func newPlan(set fleet.DNSSet, nodes []fleet.Node, withdrawn Withdrawn) plan {
-	p := plan{off: map[fleet.NodeID]string{}, in: map[fleet.NodeID]bool{}, out: map[fleet.NodeID]fleet.DNSRemoval{}}
+	p := plan{excluded: map[fleet.NodeID]string{}, in: map[fleet.NodeID]bool{}, out: map[fleet.NodeID]fleet.DNSRemoval{}}
 	for _, id := range set.Nodes {
 		p.in[id] = true
 	}
@@ -120,14 +121,14 @@ func newPlan(set fleet.DNSSet, nodes []fleet.Node, withdrawn Withdrawn) plan {
 		p.out[o.Node] = o
 	}
 	for _, n := range nodes {
-		why, known := n.DNSExclusionReason(withdrawn)
+		reason, known := n.DNSExclusionReason(withdrawn)
 		switch {
 		case !known:
-		case why != "":
-			p.off[n.ID] = why
+		case reason != "":
+			p.excluded[n.ID] = reason
 		default:
-			p.wanted = append(p.wanted, n)
-			p.should++
+			p.eligible = append(p.eligible, n)
+			p.expected++
 			if n.Healthy() {
 				p.healthy++
 			}
@@ -136,34 +137,33 @@ func newPlan(set fleet.DNSSet, nodes []fleet.Node, withdrawn Withdrawn) plan {
 	return p
 }
 
-// Without returns the nodes of serving that are not late, if that leaves at least half of them: when more are late, that is
-// more likely ours than theirs, and nobody leaves DNS for it.
+// Without returns serving without the late nodes. If that would remove more than half, it returns serving unchanged,
+// because the control plane is then the more likely cause.
 func Without(serving []fleet.Node, late []fleet.NodeID) []fleet.Node {
-	left := slices.DeleteFunc(slices.Clone(serving), func(n fleet.Node) bool { return slices.Contains(late, n.ID) })
-	if len(left) == 0 || 2*len(left) < len(serving) {
+	remaining := slices.DeleteFunc(slices.Clone(serving), func(n fleet.Node) bool { return slices.Contains(late, n.ID) })
+	if len(remaining) == 0 || 2*len(remaining) < len(serving) {
 		return serving
 	}
-	return left
+	return remaining
 }
 
-// Serving returns the nodes that DNS answers with now: of the last good set those that are wanted and healthy. What
-// people and locks took out is out at once, before the leader has advanced the set; what only looks unhealthy stays while
-// the set is held or more than half of it would go.
+// Serving returns the nodes to answer with: the eligible, healthy nodes of the last good set. Cordons, locks and region
+// withdrawals apply immediately, before the leader advances the set. Unhealthy nodes remain while the set is frozen or
+// more than half are unhealthy.
 //
-// Where nobody is wanted, a cordon or a lock is not honoured: a name that leads nowhere helps nobody. A withdrawal of a
-// region is not either, unless it was forced.
+// If no node is eligible, cordons, locks and unforced region withdrawals are ignored so that the name still resolves.
 func Serving(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn) []fleet.Node {
-	var in, up, rest, off, offUp []fleet.Node
+	var in, up, rest, excluded, excludedUp []fleet.Node
 	for _, n := range nodes {
-		why, there := n.DNSExclusionReason(withdrawn)
+		reason, exists := n.DNSExclusionReason(withdrawn)
 		w := withdrawn[n.Spec.Region]
 		switch {
-		case !there:
-		case why != "":
+		case !exists:
+		case reason != "":
 			if w == nil || !w.Forced {
-				off = append(off, n)
+				excluded = append(excluded, n)
 				if n.Healthy() {
-					offUp = append(offUp, n)
+					excludedUp = append(excludedUp, n)
 				}
 			}
 		case known && !slices.Contains(set.Nodes, n.ID):
@@ -182,13 +182,13 @@ func Serving(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 		return up
 	}
 	if healthy := slices.DeleteFunc(slices.Clone(rest), func(n fleet.Node) bool { return !n.Healthy() }); len(healthy) > 0 {
-		return healthy // they bake, or joined since the leader looked
+		return healthy // baking, or joined since the leader last advanced the set
 	}
 	switch {
-	case len(offUp) > 0:
-		return offUp
+	case len(excludedUp) > 0:
+		return excludedUp
 	case len(rest) > 0:
 		return rest
 	}
-	return off
+	return excluded
 }

@@ -19,7 +19,7 @@ var (
 	bake = 15 * time.Second
 )
 
-// edges makes nodes of a text such as "a b:down c:cordoned d@us:idle".
+// edges builds nodes from a description such as "a b:down c:cordoned d@us:idle".
 func edges(text string) (nodes []fleet.Node) {
 	for word := range strings.FieldsSeq(text) {
 		word, state, _ := strings.Cut(word, ":")
@@ -45,7 +45,7 @@ func edges(text string) (nodes []fleet.Node) {
 	return nodes
 }
 
-// inDNS writes a set as who is in it, who is out and why ("*" for one that bakes), and whether it is held.
+// inDNS formats a record set: its nodes, the removed nodes with their reason ("*" if baking), and any panic state.
 func inDNS(s fleet.DNSSet) string {
 	var words []string
 	for _, id := range s.Nodes {
@@ -72,55 +72,56 @@ func answered(nodes []fleet.Node) string {
 	return strings.Join(words, " ")
 }
 
-func TestASetFollowsItsNodes(t *testing.T) {
+func TestAdvance(t *testing.T) {
 	us := dns.Withdrawn{"us": {At: noon}}
 	type step struct {
 		after time.Duration
 		nodes string
 		out   dns.Withdrawn
-		// set is what the set is then, answers who is answered with before the leader looks, and then.
+		// set is the expected record set. before and answers are the nodes served before and after the leader advances
+		// it.
 		set, before, answers string
 	}
 	for _, tc := range []struct {
 		name  string
 		steps []step
 	}{
-		{"nodes that were never in join at once", []step{{0, "a b:new c:revoked", nil, "a", "a", "a"}, {time.Second, "a b", nil, "a b", "a", "a b"}}},
-		{"one that goes down leaves, and bakes when it is back", []step{
+		{"new nodes join immediately", []step{{0, "a b:new c:revoked", nil, "a", "a", "a"}, {time.Second, "a b", nil, "a b", "a", "a b"}}},
+		{"failed node is removed and bakes", []step{
 			{0, "a b c", nil, "a b c", "a b c", "a b c"},
 			{1 * time.Second, "a b:down c", nil, "a c -b:down", "a c", "a c"},
 			{2 * time.Second, "a b c", nil, "a c -b*17s", "a c", "a c"},
 			{16 * time.Second, "a b c", nil, "a c -b*17s", "a c", "a c"},
 			{17 * time.Second, "a b c", nil, "a b c", "a c", "a b c"},
 		}},
-		{"one that fails while it bakes begins anew", []step{
+		{"failure restarts the bake", []step{
 			{0, "a b c", nil, "a b c", "a b c", "a b c"},
 			{1 * time.Second, "a b:idle c", nil, "a c -b:not_serving", "a c", "a c"},
 			{2 * time.Second, "a b c", nil, "a c -b*17s", "a c", "a c"},
 			{9 * time.Second, "a b:down c", nil, "a c -b:down", "a c", "a c"},
 			{10 * time.Second, "a b c", nil, "a c -b*25s", "a c", "a c"},
 		}},
-		{"more than half go at once: the last good set stays", []step{
+		{"simultaneous majority failure freezes the set", []step{
 			{0, "a b c d:down", nil, "a b c", "a b c", "a b c"},
 			{1 * time.Second, "a b:down c:down d:down", nil, "a b c held(1/4 since 1s)", "a b c", "a b c"},
 			{9 * time.Second, "a:down b:down c:down d:down", nil, "a b c held(0/4 since 1s)", "a b c", "a b c"},
 			{10 * time.Second, "a:down b c:down d", nil, "b d -a:down -c:down", "a b c", "b d"},
 		}},
-		{"more than half go one after the other: those left stay", []step{
+		{"gradual majority failure freezes the set", []step{
 			{0, "a b c d", nil, "a b c d", "a b c d", "a b c d"},
 			{1 * time.Second, "a:down b c d", nil, "b c d -a:down", "b c d", "b c d"},
 			{2 * time.Second, "a:down b:down c d", nil, "c d -a:down -b:down", "c d", "c d"},
 			{3 * time.Second, "a:down b:down c:down d", nil, "c d -a:down -b:down held(1/4 since 3s)", "d", "c d"},
 			{4 * time.Second, "a:down b:down c:down d:down", nil, "c d -a:down -b:down held(0/4 since 3s)", "c d", "c d"},
 		}},
-		{"a cordoned node is out at once, and bakes", []step{
+		{"cordoned node is removed immediately and bakes", []step{
 			{0, "a b", nil, "a b", "a b", "a b"},
 			{1 * time.Second, "a b:cordoned", nil, "a -b:cordoned", "a", "a"},
 			{2 * time.Second, "a b", nil, "a -b*17s", "a", "a"},
 		}},
-		{"a locked one as well", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1 * time.Second, "a b:locked", nil, "a -b:locked", "a", "a"}}},
-		{"a cordon of everybody is not honoured", []step{{0, "a", nil, "a", "a", "a"}, {time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"}}},
-		{"nobody bakes where nobody else serves", []step{
+		{"locked node is removed immediately", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1 * time.Second, "a b:locked", nil, "a -b:locked", "a", "a"}}},
+		{"cordon of all nodes is ignored", []step{{0, "a", nil, "a", "a", "a"}, {time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"}}},
+		{"no bake for an empty set", []step{
 			{0, "a", nil, "a", "a", "a"},
 			{1 * time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"},
 			{2 * time.Second, "a", nil, "a", "a", "a"},
@@ -130,10 +131,10 @@ func TestASetFollowsItsNodes(t *testing.T) {
 			{1 * time.Second, "a@eu b@us", us, "a -b:region_withdrawn", "a", "a"},
 			{2 * time.Second, "a@eu b@us", nil, "a -b*17s", "a", "a"},
 		}},
-		{"a region that is all there is stays", []step{{0, "b@us", us, "", "b", "b"}}},
-		{"unless it is forced", []step{{0, "b@us", dns.Withdrawn{"us": {Forced: true}}, "", "", ""}}},
-		{"a set that begins when most are down has all", []step{{0, "a b:down c:down", nil, "a b c held(1/3 since 0s)", "a b c", "a b c"}}},
-		{"a revoked node is forgotten", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1, "a b:revoked", nil, "a", "a", "a"}}},
+		{"withdrawal of the only region is ignored", []step{{0, "b@us", us, "", "b", "b"}}},
+		{"forced withdrawal of the only region", []step{{0, "b@us", dns.Withdrawn{"us": {Forced: true}}, "", "", ""}}},
+		{"new set with a failed majority has all nodes", []step{{0, "a b:down c:down", nil, "a b c held(1/3 since 0s)", "a b c", "a b c"}}},
+		{"revoked node is dropped", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1, "a b:revoked", nil, "a", "a", "a"}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var set fleet.DNSSet
@@ -148,10 +149,10 @@ func TestASetFollowsItsNodes(t *testing.T) {
 					t.Errorf("step %d: %q, want %q", i, got, s.set)
 				}
 				if waits := strings.Contains(s.set, "*"); waits == wake.IsZero() {
-					t.Errorf("step %d: it is looked at again at %s", i, wake)
+					t.Errorf("step %d: unexpected wake time %s", i, wake)
 				}
 				if again, _ := dns.Advance(next, true, nodes, s.out, bake, noon.Add(s.after)); cmp.Diff(next, again) != "" {
-					t.Errorf("step %d: looking again changes it: %s", i, cmp.Diff(next, again))
+					t.Errorf("step %d: Advance is not idempotent: %s", i, cmp.Diff(next, again))
 				}
 				if got := answered(dns.Serving(next, true, nodes, s.out)); got != s.answers {
 					t.Errorf("step %d: then answered with %q, want %q", i, got, s.answers)
@@ -162,9 +163,9 @@ func TestASetFollowsItsNodes(t *testing.T) {
 	}
 }
 
-// TestWhateverHappensToNodes holds over random histories: somebody is answered with as long as somebody can be, nobody
-// who was taken out by people is while others are wanted, and the order of the nodes does not matter.
-func TestWhateverHappensToNodes(t *testing.T) {
+// Over random histories, the answer is never empty while a node exists, excluded nodes are not served while a healthy
+// eligible node exists, and the order of nodes is irrelevant.
+func TestAdvance_Properties(t *testing.T) {
 	states := []string{"", "", "", ":down", ":idle", ":cordoned", ":locked", ":revoked", ":new"}
 	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -183,18 +184,18 @@ func TestWhateverHappensToNodes(t *testing.T) {
 			}
 			now := noon.Add(time.Duration(step*7) * time.Second)
 			answers := dns.Serving(set, known, nodes, out)
-			anybody, wanted := false, false
+			anyNode, wanted := false, false
 			for _, n := range nodes {
-				why, ok := n.DNSExclusionReason(out)
-				anybody = anybody || ok
-				wanted = wanted || ok && why == "" && n.Healthy()
+				reason, ok := n.DNSExclusionReason(out)
+				anyNode = anyNode || ok
+				wanted = wanted || ok && reason == "" && n.Healthy()
 			}
-			if anybody && len(answers) == 0 {
-				t.Fatalf("seed %d, step %d: nobody of %s", seed, step, text)
+			if anyNode && len(answers) == 0 {
+				t.Fatalf("seed %d, step %d: empty answer for %s", seed, step, text)
 			}
 			for _, n := range answers {
-				if why, ok := n.DNSExclusionReason(out); !ok || why != "" && wanted {
-					t.Fatalf("seed %d, step %d: %s of %s, which is out: %q", seed, step, n.ID, text, why)
+				if reason, ok := n.DNSExclusionReason(out); !ok || reason != "" && wanted {
+					t.Fatalf("seed %d, step %d: served excluded node %s of %s: %q", seed, step, n.ID, text, reason)
 				}
 			}
 			next, _ := dns.Advance(set, known, nodes, out, bake, now)

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// maxSockets bounds the UDP sockets on the one port; the kernel spreads clients over them.
+	// maxSockets limits the SO_REUSEPORT sockets, across which the kernel distributes clients.
 	maxSockets = 8
-	// oobSize has room for the control messages that say at which address a packet arrived, of both families.
+	// oobSize fits the IPv4 and IPv6 packet info control messages.
 	oobSize = 128
 )
 
-// listenUDP binds as many sockets to one address as there are processors.
+// listenUDP binds one socket per processor to addr, up to maxSockets.
 func listenUDP(addr netip.AddrPort) (conns []*net.UDPConn, err error) {
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var failed error
@@ -30,7 +30,8 @@ func listenUDP(addr netip.AddrPort) (conns []*net.UDPConn, err error) {
 			if !addr.Addr().IsUnspecified() {
 				return
 			}
-			// Answers must come from the address that was asked. Which family the socket has is its own business.
+			// Responses must be sent from the queried address. Try both options, because the socket's family is
+			// unknown.
 			v4 := unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
 			v6 := unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
 			if v4 != nil && v6 != nil {
@@ -43,26 +44,25 @@ func listenUDP(addr netip.AddrPort) (conns []*net.UDPConn, err error) {
 		c, err := lc.ListenPacket(context.Background(), "udp", addr.String())
 		if err != nil {
 			for _, c := range conns {
-				_ = c.Close() // the error is that of the bind
+				_ = c.Close() // only the bind error matters
 			}
 			return nil, err
 		}
-		conns = append(conns, c.(*net.UDPConn)) //nolint:forcetypeassert // what "udp" gives
+		conns = append(conns, c.(*net.UDPConn)) //nolint:forcetypeassert // guaranteed for "udp"
 	}
 	return conns, nil
 }
 
-// socket is one UDP socket. It answers by itself what direct can answer, and gives the rest to miekg's server, which reads
-// from it and writes to it.
+// socket is a UDP socket that answers fast path queries itself and passes the others to the miekg/dns server.
 type socket struct {
 	*net.UDPConn
 	server *Server
-	// in and out are the buffers of the one goroutine that reads.
+	// oob and out are owned by the single reading goroutine.
 	oob [oobSize]byte
 	out [dns.MinMsgSize]byte
 }
 
-// peer is a client of a socket, and the control message with which it is answered.
+// peer is a client address with the control message for the response.
 type peer struct {
 	addr netip.AddrPort
 	oob  []byte
@@ -74,7 +74,7 @@ func (*peer) Network() string { return "udp" }
 // String implements net.Addr.
 func (p *peer) String() string { return p.addr.String() }
 
-// ReadFrom implements net.PacketConn: it returns with a query that takes more than direct.
+// ReadFrom implements net.PacketConn. It only returns queries that the fast path cannot answer.
 func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 	for {
 		n, oobn, _, from, err := s.ReadMsgUDPAddrPort(b, s.oob[:])
@@ -82,7 +82,7 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 			return n, nil, err
 		}
 		oob := s.oob[:oobn]
-		anyInterface(oob)
+		clearInterface(oob)
 		answer, verdict, done := s.answer(b[:n], from.Addr())
 		if !done {
 			return n, &peer{from, append([]byte(nil), oob...)}, nil
@@ -91,20 +91,20 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 		if answer != nil {
 			_, _, err = s.WriteMsgUDPAddrPort(answer, oob, from)
 			if err != nil {
-				s.server.o.Telemetry.Logger.DebugContext(context.Background(), "dns answer not sent", "err", err)
+				s.server.o.Telemetry.Logger.DebugContext(context.Background(), "failed to send DNS response", "err", err)
 			}
 		}
 	}
 }
 
-// answer answers or drops a query; done is false if it is for the server.
+// answer handles a query on the fast path. done is false if the query needs the regular server.
 func (s *socket) answer(query []byte, from netip.Addr) (answer []byte, outcome string, done bool) {
 	defer func() {
 		if recover() != nil {
-			answer, done = nil, false // the server does the same, and tells
+			answer, done = nil, false // the regular path panics again and logs it
 		}
 	}()
-	answer, ok := direct(s.server.o.Source, s.server.o.TTL, query, s.out[:0])
+	answer, ok := fastPath(s.server.o.Source, s.server.o.TTL, query, s.out[:0])
 	if !ok {
 		return nil, "", false
 	}
@@ -128,9 +128,9 @@ func (s *socket) WriteTo(b []byte, to net.Addr) (int, error) {
 	return n, err
 }
 
-// anyInterface takes the interface out of what the kernel said about a packet's arrival: sent back, the message then picks
-// the source address of the answer, and its way is the routing table's choice.
-func anyInterface(oob []byte) {
+// clearInterface zeroes the interface index in packet info control messages. When sent with the response, they then set
+// the source address but leave routing to the kernel.
+func clearInterface(oob []byte) {
 	for len(oob) >= unix.SizeofCmsghdr {
 		h := (*unix.Cmsghdr)(unsafe.Pointer(&oob[0]))
 		size := int(h.Len)

@@ -14,23 +14,24 @@ import (
 
 // Secondary is a name server that transfers the zone.
 type Secondary struct {
-	// Addr is where it is notified; it transfers from that IP.
+	// Addr receives notifications. Transfers are allowed from its IP address.
 	Addr netip.AddrPort
 	Key  Key
 }
 
 const (
-	// maxTransfers bounds transfers at once, transferBatch the records of one message.
+	// maxTransfers limits concurrent transfers, and transferBatch the records per message.
 	maxTransfers  = 2
 	transferBatch = 64
-	// fudge is how many seconds the clocks of two name servers may differ.
+	// fudge is the clock skew that TSIG allows, in seconds.
 	fudge = 300
-	// tsigSize is more than a signature takes of an answer.
+	// tsigSize is the space reserved in a response for a TSIG record.
 	tsigSize = 256
 )
 
-// signed is the key that a query is signed with, if it is one of ours and the signature is good.
-func (s *Server) signed(w dns.ResponseWriter, req *dns.Msg) (key Key, attempted, ok bool) {
+// verifyTSIG returns the key that signed req. attempted reports whether req has a signature, and ok whether it is
+// valid.
+func (s *Server) verifyTSIG(w dns.ResponseWriter, req *dns.Msg) (key Key, attempted, ok bool) {
 	t := req.IsTsig()
 	if t == nil {
 		return Key{}, false, false
@@ -43,7 +44,7 @@ func (s *Server) signed(w dns.ResponseWriter, req *dns.Msg) (key Key, attempted,
 	return Key{}, true, false
 }
 
-// mayTransfer reports whether a client is a secondary that shows its own key.
+// mayTransfer reports whether client is a secondary and key is that secondary's key.
 func (s *Server) mayTransfer(client netip.Addr, key Key) bool {
 	for _, sec := range s.o.Secondaries {
 		if sec.Addr.Addr().Unmap() == client.Unmap() && sec.Key.Name == key.Name {
@@ -53,23 +54,23 @@ func (s *Server) mayTransfer(client netip.Addr, key Key) bool {
 	return false
 }
 
-// transfer answers AXFR, and IXFR with all of the zone (RFC 1995 allows it) unless the client has it already. It returns
-// what became of it.
+// transfer serves AXFR and IXFR and returns the outcome. IXFR falls back to a full transfer (RFC 1995) unless the
+// client is current.
 func (s *Server) transfer(ctx context.Context, w dns.ResponseWriter, req *dns.Msg, client netip.Addr, udp bool) string {
-	key, _, ok := s.signed(w, req)
+	key, _, ok := s.verifyTSIG(w, req)
 	apex := s.o.Source.Apex()
 	m := new(dns.Msg)
 	m.SetReply(req)
 	if !ok || !s.mayTransfer(client, key) || apex.Zone == "" || !strings.EqualFold(req.Question[0].Name, dns.Fqdn(string(apex.Zone))) {
 		m.Rcode = dns.RcodeRefused
 		s.reply(ctx, w, s.sign(m, key, ok))
-		s.o.Telemetry.Logger.DebugContext(ctx, "zone transfer refused", "client", client, "signed", ok)
+		s.o.Telemetry.Logger.DebugContext(ctx, "rejected zone transfer", "client", client, "signed", ok)
 		return "refused"
 	}
 	m.Authoritative = true
 	start := soa(apex, infrastructureTTL)
-	if req.Question[0].Qtype == dns.TypeIXFR && (udp || !behind(req, apex.Serial)) {
-		// By UDP the SOA alone says: ask by TCP.
+	if req.Question[0].Qtype == dns.TypeIXFR && (udp || !isBehind(req, apex.Serial)) {
+		// Over UDP, a lone SOA makes an outdated client retry over TCP.
 		m.Answer = []dns.RR{start}
 		s.reply(ctx, w, s.sign(m, key, true))
 		return "current"
@@ -83,20 +84,20 @@ func (s *Server) transfer(ctx context.Context, w dns.ResponseWriter, req *dns.Ms
 	case s.transfers <- struct{}{}:
 		defer func() { <-s.transfers }()
 	default:
-		m.Rcode = dns.RcodeServerFailure // it tries again
+		m.Rcode = dns.RcodeServerFailure // the secondary retries
 		s.reply(ctx, w, s.sign(m, key, true))
 		return "busy"
 	}
-	if err := s.send(w, req, apex, start); err != nil {
-		s.o.Telemetry.Logger.WarnContext(ctx, "zone transfer broke off", "secondary", client, "serial", apex.Serial, "err", err)
+	if err := s.sendZone(w, req, apex, start); err != nil {
+		s.o.Telemetry.Logger.WarnContext(ctx, "zone transfer failed", "secondary", client, "serial", apex.Serial, "err", err)
 		return "failed"
 	}
 	s.o.Telemetry.Logger.InfoContext(ctx, "zone transferred", "secondary", client, "serial", apex.Serial)
 	return "sent"
 }
 
-// behind reports whether the SOA in an IXFR query is older than serial (RFC 1982).
-func behind(req *dns.Msg, serial uint32) bool {
+// isBehind reports whether the SOA in an IXFR query is older than serial (RFC 1982).
+func isBehind(req *dns.Msg, serial uint32) bool {
 	for _, rr := range req.Ns {
 		if has, ok := rr.(*dns.SOA); ok {
 			return int32(serial-has.Serial) > 0
@@ -105,12 +106,12 @@ func behind(req *dns.Msg, serial uint32) bool {
 	return true
 }
 
-func (s *Server) send(w dns.ResponseWriter, req *dns.Msg, apex Apex, start *dns.SOA) error {
+func (s *Server) sendZone(w dns.ResponseWriter, req *dns.Msg, apex Apex, start *dns.SOA) error {
 	batches := make(chan *dns.Envelope)
 	done := make(chan error, 1)
 	go func() {
 		err := new(dns.Transfer).Out(w, req, batches)
-		for more := true; more; { // after an error nobody else takes the rest
+		for more := true; more; { // drain the channel so that the sender cannot block after an error
 			_, more = <-batches
 		}
 		done <- err
@@ -127,7 +128,7 @@ func (s *Server) send(w dns.ResponseWriter, req *dns.Msg, apex Apex, start *dns.
 	return <-done
 }
 
-// Records yields the zone's records without its SOA. A name without records is not in them.
+// Records yields all records of the zone except the SOA.
 func Records(src Source, apex Apex, ttl time.Duration) iter.Seq[dns.RR] {
 	zone := dns.Fqdn(string(apex.Zone))
 	return func(yield func(dns.RR) bool) {
@@ -153,7 +154,7 @@ func Records(src Source, apex Apex, ttl time.Duration) iter.Seq[dns.RR] {
 	}
 }
 
-// sign signs an answer to a query that was signed; the server adds the signature as it sends it.
+// sign adds a TSIG record to m if ok is set. The server computes the MAC when it sends m.
 func (s *Server) sign(m *dns.Msg, key Key, ok bool) *dns.Msg {
 	if ok {
 		m.SetTsig(key.Name, key.Algorithm, fudge, time.Now().Unix())

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// resolver serves records as a recursive resolver would, CNAMEs followed, on loopback. Names below broken. fail.
+// resolver starts a fake recursive resolver that follows CNAMEs. Names under "broken." return SERVFAIL.
 func resolver(t *testing.T, truncateUDP bool, records ...string) string {
 	t.Helper()
 	var rrs []dns.RR
@@ -43,7 +43,7 @@ func resolver(t *testing.T, truncateUDP bool, records ...string) string {
 		if _, udp := w.RemoteAddr().(*net.UDPAddr); udp && truncateUDP {
 			m.Answer, m.Truncated = nil, true
 		}
-		_ = w.WriteMsg(m) // the client sees a missing answer
+		_ = w.WriteMsg(m) // a failure shows up as a missing answer
 	})
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -87,7 +87,7 @@ func TestCheckHost(t *testing.T) {
 	setDCV, setTraffic := "set _acme-challenge.api.example.com CNAME x.dcv.edge.example", "set api.example.com CNAME x.edge.example"
 	noDCV := fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "_acme-challenge.api.example.com has no CNAME", Action: setDCV}
 	unproved := noDCV
-	unproved.Message += ", and that api.example.com leads to addresses of the edge does not prove whose it is"
+	unproved.Message += ", and pointing api.example.com at the edge's addresses does not prove ownership"
 	unproved.Action += ", or _edgefleet.api.example.com TXT x.edge.example"
 	for _, tc := range []struct {
 		name    string
@@ -103,11 +103,11 @@ func TestCheckHost(t *testing.T) {
 			"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example.",
 			"api.example.com. CNAME b.example.com.", "b.example.com. CNAME x.edge.example.",
 		}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
-		{"both lead elsewhere", []string{"_acme-challenge.api.example.com. CNAME y.dcv.edge.example.", "api.example.com. CNAME old.cdn.example.", "old.cdn.example. A 203.0.113.1"}, fleet.DNSFinding{
+		{"both point elsewhere", []string{"_acme-challenge.api.example.com. CNAME y.dcv.edge.example.", "api.example.com. CNAME old.cdn.example.", "old.cdn.example. A 203.0.113.1"}, fleet.DNSFinding{
 			Certificate: fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "_acme-challenge.api.example.com is a CNAME to y.dcv.edge.example", Action: setDCV},
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to old.cdn.example", Action: setTraffic},
 		}},
-		{"a CNAME to nowhere", []string{"api.example.com. CNAME gone.example."}, fleet.DNSFinding{
+		{"dangling CNAME", []string{"api.example.com. CNAME gone.example."}, fleet.DNSFinding{
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to gone.example, which has no address", Action: setTraffic},
 		}},
@@ -123,7 +123,7 @@ func TestCheckHost(t *testing.T) {
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSPartial, Message: "api.example.com has addresses of the edge and others: 203.0.113.1", Action: "remove 203.0.113.1, or " + setTraffic},
 		}},
-		{"a forgotten AAAA record", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::bad"}, fleet.DNSFinding{
+		{"stale AAAA record", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::bad"}, fleet.DNSFinding{
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSConflictAAAA, Message: "api.example.com has the edge's IPv4 addresses, but its AAAA record 2001:db8::bad is not the edge's", Action: "remove api.example.com AAAA 2001:db8::bad"},
 		}},
@@ -144,7 +144,7 @@ func TestCheckHost(t *testing.T) {
 	}
 }
 
-func TestAnApexIsAskedForAddressesAndAProof(t *testing.T) {
+func TestCheckHost_Apex(t *testing.T) {
 	r := check.Resolver{Servers: []string{resolver(t, false)}}
 	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge[1:])
 	if want := "set example.com A 192.0.2.2, example.com AAAA 2001:db8::1, _edgefleet.example.com TXT x.edge.example"; err != nil || got.Traffic.Action != want {
@@ -170,16 +170,16 @@ func TestServfail(t *testing.T) {
 	}
 }
 
-func TestTheNextResolverIsAskedWhenOneIsAway(t *testing.T) {
-	gone, err := net.ListenPacket("udp", "127.0.0.1:0")
+func TestResolver_Failover(t *testing.T) {
+	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	away := gone.LocalAddr().String()
-	if err := gone.Close(); err != nil {
+	downAddr := conn.LocalAddr().String()
+	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	r := check.Resolver{Servers: []string{away, resolver(t, false, "api.example.com. CNAME x.edge.example.")}}
+	r := check.Resolver{Servers: []string{downAddr, resolver(t, false, "api.example.com. CNAME x.edge.example.")}}
 	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge)
 	if err != nil || !got.Traffic.OK {
 		t.Errorf("%+v, %v", got, err)
@@ -187,10 +187,10 @@ func TestTheNextResolverIsAskedWhenOneIsAway(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := r.CheckHost(ctx, fleet.Host{Name: "api.example.com"}, zone, edge); !errors.Is(err, context.Canceled) {
-		t.Errorf("cancelled: %v", err)
+		t.Errorf("canceled: %v", err)
 	}
 	none := check.Resolver{}
-	if got, err := none.CheckHost(t.Context(), fleet.Host{Name: "api.example.com"}, zone, edge); err != nil || !strings.Contains(got.Traffic.Message, "dns_resolvers") {
+	if got, err := none.CheckHost(t.Context(), fleet.Host{Name: "api.example.com"}, zone, edge); err != nil || !strings.Contains(got.Traffic.Message, "set resolvers") {
 		t.Errorf("no resolvers: %+v, %v", got, err)
 	}
 }
@@ -204,9 +204,9 @@ func TestCheckDelegation(t *testing.T) {
 		state   fleet.CheckState
 		detail  string
 	}{
-		{"to us", []string{"edge.example. NS ns2.edge.example.", "edge.example. NS NS1.edge.example."}, fleet.CheckOK, "edge.example is delegated to ns1.edge.example, ns2.edge.example"},
-		{"to nobody", nil, fleet.CheckFail, "edge.example is not delegated; " + set},
-		{"to others", []string{"edge.example. NS ns1.edge.example.", "edge.example. NS ns.old.example."}, fleet.CheckFail, "edge.example is delegated to ns.old.example, ns1.edge.example; " + set},
+		{"correct", []string{"edge.example. NS ns2.edge.example.", "edge.example. NS NS1.edge.example."}, fleet.CheckOK, "edge.example is delegated to ns1.edge.example, ns2.edge.example"},
+		{"not delegated", nil, fleet.CheckFail, "edge.example is not delegated; " + set},
+		{"wrong servers", []string{"edge.example. NS ns1.edge.example.", "edge.example. NS ns.old.example."}, fleet.CheckFail, "edge.example is delegated to ns.old.example, ns1.edge.example; " + set},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := check.Resolver{Servers: []string{resolver(t, false, tc.records...)}}
@@ -228,11 +228,11 @@ func TestSystemResolvers(t *testing.T) {
 		t.Errorf("%+v, %v", r, err)
 	}
 	if _, err := check.System(path + ".not"); err == nil {
-		t.Error("a missing file is no error")
+		t.Error("System() with a missing file succeeded")
 	}
 }
 
-func TestAWildcardIsLookedAtByANameBelowIt(t *testing.T) {
+func TestCheckHost_Wildcard(t *testing.T) {
 	r := check.Resolver{Servers: []string{resolver(t, false, "_acme-challenge.shop.example.com. CNAME x.dcv.edge.example.", "edgefleet-check.shop.example.com. CNAME x.edge.example.")}}
 	h := fleet.Host{Name: "*.shop.example.com", Desired: fleet.HostDesired{Label: "x"}}
 	got, err := r.CheckHost(t.Context(), h, zone, edge)

@@ -12,39 +12,39 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// CheckDelegation reports whether the world finds the edge zone at our name servers.
+// CheckDelegation checks that the edge zone is publicly delegated to the wanted name servers.
 func (r *Resolver) CheckDelegation(ctx context.Context, zone fleet.HostName, want []authority.NameServer) fleet.Check {
 	c := fleet.Check{Name: "edge zone delegation", State: fleet.CheckFail}
 	m, err := r.exchange(ctx, string(zone), dns.TypeNS)
 	if err != nil {
-		c.Detail = fmt.Sprintf("%s cannot be looked up: %v; %s", zone, err, records(zone, want))
+		c.Detail = fmt.Sprintf("%s cannot be looked up: %v; %s", zone, err, delegationAdvice(zone, want))
 		return c
 	}
-	var seen, ours []string
+	var got, expected []string
 	for _, rr := range m.Answer {
-		if ns, ok := rr.(*dns.NS); ok && same(ns.Hdr.Name, string(zone)) {
-			seen = append(seen, plain(ns.Ns))
+		if ns, ok := rr.(*dns.NS); ok && sameName(ns.Hdr.Name, string(zone)) {
+			got = append(got, normalize(ns.Ns))
 		}
 	}
 	for _, s := range want {
-		ours = append(ours, string(s.Name))
+		expected = append(expected, string(s.Name))
 	}
-	slices.Sort(seen)
-	slices.Sort(ours)
-	seen, ours = slices.Compact(seen), slices.Compact(ours)
+	slices.Sort(got)
+	slices.Sort(expected)
+	got, expected = slices.Compact(got), slices.Compact(expected)
 	switch {
-	case len(seen) == 0:
-		c.Detail = fmt.Sprintf("%s is not delegated; %s", zone, records(zone, want))
-	case !slices.Equal(seen, ours):
-		c.Detail = fmt.Sprintf("%s is delegated to %s; %s", zone, strings.Join(seen, ", "), records(zone, want))
+	case len(got) == 0:
+		c.Detail = fmt.Sprintf("%s is not delegated; %s", zone, delegationAdvice(zone, want))
+	case !slices.Equal(got, expected):
+		c.Detail = fmt.Sprintf("%s is delegated to %s; %s", zone, strings.Join(got, ", "), delegationAdvice(zone, want))
 	default:
-		c.State, c.Detail = fleet.CheckOK, fmt.Sprintf("%s is delegated to %s", zone, strings.Join(ours, ", "))
+		c.State, c.Detail = fleet.CheckOK, fmt.Sprintf("%s is delegated to %s", zone, strings.Join(expected, ", "))
 	}
 	return c
 }
 
-// records are what the owner of the parent zone has to set.
-func records(zone fleet.HostName, want []authority.NameServer) string {
+// delegationAdvice lists the records to create in the parent zone.
+func delegationAdvice(zone fleet.HostName, want []authority.NameServer) string {
 	_, parent, _ := strings.Cut(string(zone), ".")
 	var set []string
 	for _, s := range want {

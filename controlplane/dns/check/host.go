@@ -14,18 +14,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
-// CheckHost looks up the two records that h's owner was asked to set below zone. edge are the addresses that the zone
-// would answer with for h: an apex, or a provider that flattens CNAMEs, shows these instead. The error is ctx's only:
-// everything that DNS does wrong is a verdict.
+// CheckHost checks the certificate and traffic records that h's owner must point to zone. edge contains the edge's
+// addresses, which an apex or a flattened CNAME resolves to instead. DNS failures are reported in the finding. The only
+// error is the end of ctx.
 func (r *Resolver) CheckHost(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
-	f := fleet.DNSFinding{Certificate: r.certificate(ctx, h, zone)}
-	f.Traffic, f.OwnershipProven = r.traffic(ctx, h, zone, edge)
+	f := fleet.DNSFinding{Certificate: r.checkCertificate(ctx, h, zone)}
+	f.Traffic, f.OwnershipProven = r.checkTraffic(ctx, h, zone, edge)
 	_, f.DNSOnly = h.Name.Wildcard()
 	if f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly {
-		f.OwnershipProven = r.proved(ctx, h, zone)
+		f.OwnershipProven = r.hasOwnershipProof(ctx, h, zone)
 	}
 	if c := &f.Certificate; f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly && (c.Reason == fleet.ReasonDNSMissing || c.Reason == fleet.ReasonDNSWrongTarget) {
-		c.Message += fmt.Sprintf(", and that %s leads to addresses of the edge does not prove whose it is", h.Name)
+		c.Message += fmt.Sprintf(", and pointing %s at the edge's addresses does not prove ownership", h.Name)
 		c.Action += fmt.Sprintf(", or %s TXT %s", h.Name.ProofName(), h.TrafficName(zone))
 	}
 	if ctx.Err() != nil {
@@ -34,7 +34,7 @@ func (r *Resolver) CheckHost(ctx context.Context, h fleet.Host, zone fleet.HostN
 	return f, nil
 }
 
-func (r *Resolver) certificate(ctx context.Context, h fleet.Host, zone fleet.HostName) fleet.DNSVerdict {
+func (r *Resolver) checkCertificate(ctx context.Context, h fleet.Host, zone fleet.HostName) fleet.DNSVerdict {
 	name, want := h.Name.ChallengeName(), h.DCVName(zone)
 	action := fmt.Sprintf("set %s CNAME %s", name, want)
 	targets, err := r.chain(ctx, name, want)
@@ -49,17 +49,17 @@ func (r *Resolver) certificate(ctx context.Context, h fleet.Host, zone fleet.Hos
 	return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: action}
 }
 
-// proved reports whether the TXT record of h names its label. One that cannot be looked up proves nothing.
-func (r *Resolver) proved(ctx context.Context, h fleet.Host, zone fleet.HostName) bool {
+// hasOwnershipProof reports whether h's TXT record names its label. A failed lookup returns false.
+func (r *Resolver) hasOwnershipProof(ctx context.Context, h fleet.Host, zone fleet.HostName) bool {
 	m, err := r.exchange(ctx, h.Name.ProofName(), dns.TypeTXT)
 	return err == nil && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool {
 		txt, ok := rr.(*dns.TXT)
-		return ok && same(strings.Join(txt.Txt, ""), h.TrafficName(zone))
+		return ok && sameName(strings.Join(txt.Txt, ""), h.TrafficName(zone))
 	})
 }
 
-// traffic is where visitors of h go, and whether a CNAME to h's own label is what leads them.
-func (r *Resolver) traffic(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (v fleet.DNSVerdict, named bool) {
+// checkTraffic checks where h resolves to. viaCNAME reports whether it does so through a CNAME to h's label.
+func (r *Resolver) checkTraffic(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (v fleet.DNSVerdict, viaCNAME bool) {
 	name, want := string(h.Name.ProbeName()), h.TrafficName(zone)
 	targets, err := r.chain(ctx, name, want)
 	if len(targets) > 0 && targets[len(targets)-1] == want {
@@ -76,43 +76,43 @@ func (r *Resolver) traffic(ctx context.Context, h fleet.Host, zone fleet.HostNam
 	if err != nil {
 		return servfail(name, err), false
 	}
-	return judge(string(h.Name), wanted(h, zone, edge), targets, v4, v6, edge), false
+	return evaluateAddrs(string(h.Name), trafficAdvice(h, zone, edge), targets, v4, v6, edge), false
 }
 
-// wanted says what leads visitors of h to the edge.
-func wanted(h fleet.Host, zone fleet.HostName, edge []netip.Addr) string {
+// trafficAdvice lists the records that point h to the edge.
+func trafficAdvice(h fleet.Host, zone fleet.HostName, edge []netip.Addr) string {
 	var records []string
-	for _, r := range hostname.Records(h, zone, edge)[1:] { // after the certificate record
+	for _, r := range hostname.Records(h, zone, edge)[1:] { // skip the certificate record
 		records = append(records, r.Name+" "+r.Type+" "+r.Value)
 	}
 	return "set " + strings.Join(records, ", ")
 }
 
-// judge compares the addresses of name with those of the edge. set is what to do if they are not.
-func judge(name, set string, targets []string, v4, v6, edge []netip.Addr) fleet.DNSVerdict {
-	ours := func(a netip.Addr) bool { return slices.Contains(edge, a) }
-	foreign := func(a netip.Addr) bool { return !ours(a) }
+// evaluateAddrs compares the addresses of name with those of the edge. set is the advice for a mismatch.
+func evaluateAddrs(name, set string, targets []string, v4, v6, edge []netip.Addr) fleet.DNSVerdict {
+	isEdge := func(a netip.Addr) bool { return slices.Contains(edge, a) }
+	foreign := func(a netip.Addr) bool { return !isEdge(a) }
 	all := slices.Concat(v4, v6)
 	switch {
 	case len(all) == 0 && len(targets) == 0:
 		return fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: name + " has no CNAME and no address", Action: set}
-	case !slices.ContainsFunc(all, ours) && proxyOf(targets, all) != "":
+	case !slices.ContainsFunc(all, isEdge) && proxyOf(targets, all) != "":
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSProxied, Message: fmt.Sprintf("%s has the addresses %s of %s, which answers in its stead", name, list(all), proxyOf(targets, all)),
-			Action: fmt.Sprintf("switch the proxy of %s off (DNS only), and %s", name, set),
+			Reason: fleet.ReasonDNSProxied, Message: fmt.Sprintf("%s resolves to %s, which belongs to the proxy of %s", name, formatAddrs(all), proxyOf(targets, all)),
+			Action: fmt.Sprintf("disable the proxy for %s (DNS only) and %s", name, set),
 		}
 	case len(all) == 0:
 		return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s, which has no address", name, targets[len(targets)-1]), Action: set}
 	case !slices.ContainsFunc(all, foreign):
 		return fleet.DNSVerdict{OK: true}
 	case len(v4) > 0 && !slices.ContainsFunc(v4, foreign):
-		bad := list(slices.DeleteFunc(v6, ours))
+		bad := formatAddrs(slices.DeleteFunc(v6, isEdge))
 		return fleet.DNSVerdict{
 			Reason: fleet.ReasonDNSConflictAAAA, Message: fmt.Sprintf("%s has the edge's IPv4 addresses, but its AAAA record %s is not the edge's", name, bad),
 			Action: fmt.Sprintf("remove %s AAAA %s", name, bad),
 		}
-	case slices.ContainsFunc(all, ours):
-		bad := list(slices.DeleteFunc(all, ours))
+	case slices.ContainsFunc(all, isEdge):
+		bad := formatAddrs(slices.DeleteFunc(all, isEdge))
 		return fleet.DNSVerdict{
 			Reason: fleet.ReasonDNSPartial, Message: fmt.Sprintf("%s has addresses of the edge and others: %s", name, bad),
 			Action: fmt.Sprintf("remove %s, or %s", bad, set),
@@ -120,7 +120,7 @@ func judge(name, set string, targets []string, v4, v6, edge []netip.Addr) fleet.
 	case len(targets) > 0:
 		return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: set}
 	}
-	return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s has the addresses %s, which are not the edge's", name, list(all)), Action: set}
+	return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s has the addresses %s, which are not the edge's", name, formatAddrs(all)), Action: set}
 }
 
 func (r *Resolver) addresses(ctx context.Context, name string, qtype uint16) ([]netip.Addr, error) {
@@ -151,7 +151,7 @@ func servfail(name string, err error) fleet.DNSVerdict {
 	if bogus, ok := errors.AsType[bogusError](err); ok {
 		return fleet.DNSVerdict{
 			Reason: fleet.ReasonDNSSECBogus, Message: bogus.Error(),
-			Action: fmt.Sprintf("repair DNSSEC of the zone of %s: the DS record at the registrar has to fit the zone's keys, or remove the DS record", bogus.name),
+			Action: fmt.Sprintf("fix DNSSEC for the zone of %s: update the DS record at the registrar to match the zone's keys, or remove it", bogus.name),
 		}
 	}
 	return fleet.DNSVerdict{
@@ -160,13 +160,13 @@ func servfail(name string, err error) fleet.DNSVerdict {
 	}
 }
 
-// list shows a few addresses.
-func list(addrs []netip.Addr) string {
-	const most = 4
-	s := make([]string, 0, most+1)
+// formatAddrs joins the first few addresses and counts the rest.
+func formatAddrs(addrs []netip.Addr) string {
+	const maxShown = 4
+	s := make([]string, 0, maxShown+1)
 	for i, a := range addrs {
-		if i == most {
-			s = append(s, fmt.Sprintf("and %d more", len(addrs)-most))
+		if i == maxShown {
+			s = append(s, fmt.Sprintf("and %d more", len(addrs)-maxShown))
 			break
 		}
 		s = append(s, a.String())

@@ -15,12 +15,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxProbes bounds the edges of which a port is tried.
+// maxProbes limits the edge addresses that are probed.
 const maxProbes = 4
 
-// Preflight looks for what would make a certificate authority refuse h by the challenge via, before it is asked: every
-// authoritative server has the record, port 80 (HTTP-01) or 443 (TLS-ALPN-01) of the edges answers, and CAA allows the
-// authority. A ca without domains is one that CAA is not asked about. The error is ctx's only.
+// Preflight checks for problems that would make a CA reject an order for h with the given challenge type. Every
+// authoritative server must have the record, the edges must be reachable on port 80 (HTTP-01) or 443 (TLS-ALPN-01), and
+// CAA must allow the CA. CAA is skipped if ca has no domains. The only error is the end of ctx.
 func (r *Resolver) Preflight(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error) {
 	v := r.preflight(ctx, h, zone, edge, via, ca)
 	if ctx.Err() != nil {
@@ -34,9 +34,9 @@ func (r *Resolver) preflight(ctx context.Context, h fleet.Host, zone fleet.HostN
 	if via != fleet.ChallengeDNS01 {
 		name, want = string(h.Name), h.TrafficName(zone)
 	}
-	v := r.everywhere(ctx, name, want, edge)
+	v := r.checkPropagation(ctx, name, want, edge)
 	if port := r.port(via); v.OK && port != 0 {
-		v = r.answers(ctx, h, zone, edge, port)
+		v = r.probeEdges(ctx, h, zone, edge, port)
 	}
 	if v.OK && len(ca.Domains) > 0 {
 		v = r.CAA(ctx, h.Name, via, ca)
@@ -44,39 +44,39 @@ func (r *Resolver) preflight(ctx context.Context, h fleet.Host, zone fleet.HostN
 	return v
 }
 
-// everywhere holds each hop from name to want against what every name server of the hop says; without a CNAME, the
-// addresses have to be the edge's.
-func (r *Resolver) everywhere(ctx context.Context, name, want string, edge []netip.Addr) fleet.DNSVerdict {
+// checkPropagation verifies each CNAME hop from name to want on all authoritative servers. If the chain does not reach
+// want, its last name must resolve to the edge's addresses.
+func (r *Resolver) checkPropagation(ctx context.Context, name, want string, edge []netip.Addr) fleet.DNSVerdict {
 	targets, err := r.chain(ctx, name, want)
 	if err != nil && !slices.Contains(targets, want) {
 		return servfail(name, err)
 	}
 	hop := name
 	for _, target := range targets {
-		v := r.agree(ctx, hop, []uint16{dns.TypeCNAME}, func(rrs []dns.RR) string { return notCNAME(rrs, hop, target) })
+		v := r.checkConsistency(ctx, hop, []uint16{dns.TypeCNAME}, func(rrs []dns.RR) string { return cnameMismatch(rrs, hop, target) })
 		if !v.OK {
 			return v
 		}
-		if hop = target; same(hop, want) {
+		if hop = target; sameName(hop, want) {
 			return v
 		}
 	}
-	return r.agree(ctx, hop, []uint16{dns.TypeA, dns.TypeAAAA}, func(rrs []dns.RR) string { return notEdge(rrs, hop, edge) })
+	return r.checkConsistency(ctx, hop, []uint16{dns.TypeA, dns.TypeAAAA}, func(rrs []dns.RR) string { return addrMismatch(rrs, hop, edge) })
 }
 
-func notCNAME(rrs []dns.RR, name, target string) string {
+func cnameMismatch(rrs []dns.RR, name, target string) string {
 	for _, rr := range rrs {
-		if c, ok := rr.(*dns.CNAME); ok && same(c.Hdr.Name, name) {
-			if same(c.Target, target) {
+		if c, ok := rr.(*dns.CNAME); ok && sameName(c.Hdr.Name, name) {
+			if sameName(c.Target, target) {
 				return ""
 			}
-			return fmt.Sprintf("%s is a CNAME to %s", name, plain(c.Target))
+			return fmt.Sprintf("%s is a CNAME to %s", name, normalize(c.Target))
 		}
 	}
 	return name + " has no CNAME"
 }
 
-func notEdge(rrs []dns.RR, name string, edge []netip.Addr) string {
+func addrMismatch(rrs []dns.RR, name string, edge []netip.Addr) string {
 	var bad []netip.Addr
 	n := 0
 	for _, rr := range rrs {
@@ -94,27 +94,27 @@ func notEdge(rrs []dns.RR, name string, edge []netip.Addr) string {
 	case n == 0:
 		return name + " has no address"
 	case len(bad) > 0:
-		return fmt.Sprintf("%s has the address %s", name, list(bad))
+		return fmt.Sprintf("%s has the address %s", name, formatAddrs(bad))
 	}
 	return ""
 }
 
-// port is where the certificate authority looks for the answer to a challenge; 0 if it does not, or if that is not tried.
+// port returns the port on which the CA validates a challenge, or 0 if no probe applies.
 func (r *Resolver) port(via fleet.ChallengeType) uint16 {
 	switch via {
 	case fleet.ChallengeHTTP01:
 		return r.HTTPPort
 	case fleet.ChallengeTLSALPN01:
 		return r.HTTPSPort
-	case fleet.ChallengeDNS01: // it looks at no edge
+	case fleet.ChallengeDNS01: // validated through DNS only
 		return 0
 	default:
 		return 0
 	}
 }
 
-// answers connects to a port of the edges that DNS answers with for h, and to nothing else.
-func (r *Resolver) answers(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, port uint16) fleet.DNSVerdict {
+// probeEdges connects to port on the addresses of h that belong to the edge. It never dials other addresses.
+func (r *Resolver) probeEdges(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, port uint16) fleet.DNSVerdict {
 	var addrs []netip.Addr
 	for _, t := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		a, err := r.addresses(ctx, string(h.Name), t)
@@ -124,26 +124,26 @@ func (r *Resolver) answers(ctx context.Context, h fleet.Host, zone fleet.HostNam
 		addrs = append(addrs, slices.DeleteFunc(a, func(a netip.Addr) bool { return !slices.Contains(edge, a) })...)
 	}
 	for _, a := range addrs[:min(len(addrs), maxProbes)] {
-		dialing, cancel := context.WithTimeout(ctx, timeout)
-		conn, err := (&net.Dialer{}).DialContext(dialing, "tcp", net.JoinHostPort(a.String(), strconv.Itoa(int(port))))
+		dialCtx, cancel := context.WithTimeout(ctx, timeout)
+		conn, err := (&net.Dialer{}).DialContext(dialCtx, "tcp", net.JoinHostPort(a.String(), strconv.Itoa(int(port))))
 		cancel()
 		if err == nil {
-			_ = conn.Close() // nothing was sent
+			_ = conn.Close() // only a probe
 			continue
 		}
 		if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) {
-			continue // this member has no way there, such as no IPv6: that says nothing about others
+			continue // this member has no route, for example no IPv6, but the CA may have
 		}
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonHTTPUnreachable, Message: fmt.Sprintf("port %d of the edge %s does not answer: %v", port, a, reason(err)),
-			Action: fmt.Sprintf("open it, or set %s CNAME %s", h.Name.ChallengeName(), h.DCVName(zone)),
+			Reason: fleet.ReasonHTTPUnreachable, Message: fmt.Sprintf("port %d of the edge %s is unreachable: %v", port, a, dialCause(err)),
+			Action: fmt.Sprintf("open the port or set %s CNAME %s", h.Name.ChallengeName(), h.DCVName(zone)),
 		}
 	}
 	return fleet.DNSVerdict{OK: true}
 }
 
-// reason is what a connection failed of, without its ports: the text is stored, and must not differ between equal failures.
-func reason(err error) error {
+// dialCause strips the addresses from a dial error. The text is stored and must be identical for equal failures.
+func dialCause(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err
 	}

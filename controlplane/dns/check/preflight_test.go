@@ -16,24 +16,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// universe is a customer's DNS: a resolver, and authoritative servers on addresses of their own that may differ.
-type universe struct {
+// fakeDNS simulates a customer's DNS with a resolver and authoritative servers, each on a separate address.
+type fakeDNS struct {
 	t    *testing.T
 	port uint16
-	// zones are the records of each authoritative server, by its address; the resolver sees those of "resolver".
+	// servers contains the records of each server, by address.
 	servers map[string][]string
-	// rcodes make a server answer with an error.
+	// rcodes makes a server, or one query to it, return an error.
 	rcodes map[string]int
-	// bogus makes the resolver refuse names below it unless checking is disabled.
+	// bogus makes names under it fail validation unless checking is disabled.
 	bogus string
-	// asked counts the questions to authoritative servers.
-	asked atomic.Int64
+	// queries counts the queries to authoritative servers.
+	queries atomic.Int64
 }
 
-// resolverAddr is where the resolver is; others are authoritative.
+// resolverAddr is the address of the resolver. All other servers are authoritative.
 const resolverAddr = "127.0.0.1"
 
-func (u *universe) start() *check.Resolver {
+func (u *fakeDNS) start() *check.Resolver {
 	u.t.Helper()
 	for range 20 {
 		if u.listen() {
@@ -47,13 +47,13 @@ func (u *universe) start() *check.Resolver {
 	return nil
 }
 
-func (u *universe) listen() bool {
+func (u *fakeDNS) listen() bool {
 	u.port = 0
-	var begun []*dns.Server
+	var running []*dns.Server
 	for _, addr := range append([]string{resolverAddr}, u.authorities()...) {
 		p, err := net.ListenPacket("udp", net.JoinHostPort(addr, fmt.Sprint(u.port)))
 		if err != nil {
-			for _, s := range begun {
+			for _, s := range running {
 				_ = s.Shutdown()
 			}
 			return false
@@ -64,12 +64,12 @@ func (u *universe) listen() bool {
 		go func() { _ = s.ActivateAndServe() }()
 		<-started
 		u.t.Cleanup(func() { _ = s.Shutdown() })
-		begun = append(begun, s)
+		running = append(running, s)
 	}
 	return true
 }
 
-func (u *universe) authorities() []string {
+func (u *fakeDNS) authorities() []string {
 	var out []string
 	for a := range u.servers {
 		if a != resolverAddr {
@@ -80,7 +80,7 @@ func (u *universe) authorities() []string {
 	return out
 }
 
-func (u *universe) handler(addr string) dns.HandlerFunc {
+func (u *fakeDNS) handler(addr string) dns.HandlerFunc {
 	var rrs []dns.RR
 	for _, r := range u.servers[addr] {
 		rr, err := dns.NewRR(r)
@@ -102,16 +102,16 @@ func (u *universe) handler(addr string) dns.HandlerFunc {
 			m.Answer, m.Rcode = nil, dns.RcodeServerFailure
 		}
 		if addr != resolverAddr {
-			u.asked.Add(1)
+			u.queries.Add(1)
 		}
 		if addr != resolverAddr && req.RecursionDesired {
 			m.Answer, m.Rcode = nil, dns.RcodeRefused
 		}
-		_ = w.WriteMsg(m) // the client sees a missing answer
+		_ = w.WriteMsg(m) // a failure shows up as a missing answer
 	}
 }
 
-// names are the records by which resolvers find the two name servers of example.com.
+// names delegates example.com to two name servers.
 var names = []string{
 	"example.com. NS ns1.example.com.", "example.com. NS ns2.example.com.", "ns1.example.com. A 127.0.0.2", "ns2.example.com. A 127.0.0.3",
 }
@@ -128,99 +128,99 @@ var pebble = fleet.CAIdentity{Domains: []string{"letsencrypt.org"}, Account: "ht
 
 func TestPreflight(t *testing.T) {
 	for _, tc := range []struct {
-		name   string
-		via    fleet.ChallengeType
-		world  *universe
-		reason string
-		says   []string
-		do     string
+		name         string
+		via          fleet.ChallengeType
+		fake         *fakeDNS
+		reason       string
+		wantMessages []string
+		wantAction   string
 	}{
-		{name: "every name server has the record", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {dcv}}}},
+		{name: "every name server has the record", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {dcv}}}},
 		{
-			name: "one name server does not have it", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}},
-			reason: fleet.ReasonDNSPartial, says: []string{"ns2.example.com (127.0.0.3) says that _acme-challenge.api.example.com has no CNAME", "ns1.example.com (127.0.0.2) has the right record"}, do: "every name server of example.com",
+			name: "record missing on one name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"ns2.example.com (127.0.0.3) reports that _acme-challenge.api.example.com has no CNAME", "ns1.example.com (127.0.0.2) has the correct record"}, wantAction: "every name server of example.com",
 		},
 		{
-			name: "one name server has an older one", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {"_acme-challenge.api.example.com. CNAME y.dcv.edge.example."}}},
-			reason: fleet.ReasonDNSPartial, says: []string{"is a CNAME to y.dcv.edge.example"},
+			name: "outdated record on one name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {"_acme-challenge.api.example.com. CNAME y.dcv.edge.example."}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"is a CNAME to y.dcv.edge.example"},
 		},
 		{
-			name: "resolvers remember what is gone", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}},
-			reason: fleet.ReasonDNSPartial, says: []string{"still remember"}, do: "set the record at the name servers of example.com",
+			name: "record only in the resolver cache", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"still cache"}, wantAction: "set the record at the name servers of example.com",
 		},
-		{name: "a name server that is broken is passed over", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.3": dns.RcodeServerFailure}}},
+		{name: "one failing name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.3": dns.RcodeServerFailure}}},
 		{
-			name: "unless all are", world: &universe{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.2": dns.RcodeRefused, "127.0.0.3": dns.RcodeServerFailure}},
-			reason: fleet.ReasonDNSServfail, says: []string{"no name server of example.com answers", "ns1.example.com (127.0.0.2): REFUSED", "SERVFAIL"},
+			name: "all name servers fail", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.2": dns.RcodeRefused, "127.0.0.3": dns.RcodeServerFailure}},
+			reason: fleet.ReasonDNSServfail, wantMessages: []string{"no name server of example.com answers", "ns1.example.com (127.0.0.2): REFUSED", "SERVFAIL"},
 		},
 		{
-			name: "each hop is asked about", world: &universe{servers: map[string][]string{
+			name: "every hop is checked", fake: &fakeDNS{servers: map[string][]string{
 				"127.0.0.1": with("_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example."),
 				"127.0.0.2": {"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example."},
 				"127.0.0.3": {"_acme-challenge.api.example.com. CNAME a.example.com."},
 			}},
-			reason: fleet.ReasonDNSPartial, says: []string{"a.example.com has no CNAME"},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"a.example.com has no CNAME"},
 		},
-		{name: "addresses are the edge's everywhere", via: fleet.ChallengeHTTP01, world: &universe{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. AAAA 2001:db8::1"}}}},
+		{name: "edge addresses on all name servers", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. AAAA 2001:db8::1"}}}},
 		{
-			name: "or not", via: fleet.ChallengeHTTP01, world: &universe{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. A 203.0.113.1"}}},
-			reason: fleet.ReasonDNSPartial, says: []string{"ns2.example.com (127.0.0.3) says that api.example.com has the address 203.0.113.1"},
-		},
-		{
-			name: "a loop", world: &universe{servers: map[string][]string{"127.0.0.1": with("_acme-challenge.api.example.com. CNAME b.example.com.", "b.example.com. CNAME _acme-challenge.api.example.com.")}},
-			reason: fleet.ReasonDNSServfail, says: []string{"CNAMEs in a row"},
-		},
-		{name: "without known name servers resolvers are believed", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv}}}},
-		{
-			name: "CAA allows another authority only", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{"example.com allows only digicert.com"}, do: `add example.com CAA 0 issue "letsencrypt.org"`,
-		},
-		{name: "CAA allows ours", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`, `example.com. CAA 0 issue "LetsEncrypt.org; validationmethods=dns-01"`}}}},
-		{
-			name: "CAA allows ours by another method", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; validationmethods=http-01,tls-alpn-01"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{"example.com allows letsencrypt.org only by http-01,tls-alpn-01"},
+			name: "foreign address on one name server", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. A 203.0.113.1"}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"ns2.example.com (127.0.0.3) reports that api.example.com has the address 203.0.113.1"},
 		},
 		{
-			name: "CAA allows another's account", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/2"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{"only for the account https://ca.example/acct/2"},
+			name: "a loop", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("_acme-challenge.api.example.com. CNAME b.example.com.", "b.example.com. CNAME _acme-challenge.api.example.com.")}},
+			reason: fleet.ReasonDNSServfail, wantMessages: []string{"CNAMEs in a row"},
 		},
-		{name: "CAA allows our account", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/1"`}}}},
+		{name: "no known name servers", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}}},
 		{
-			name: "CAA allows nobody", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `api.example.com. CAA 0 issue ";"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{"api.example.com allows no certificate authority"}, do: `add api.example.com CAA 0 issue "letsencrypt.org"`,
+			name: "CAA allows another CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"example.com allows only digicert.com"}, wantAction: `add example.com CAA 0 issue "letsencrypt.org"`,
 		},
-		{name: "CAA about mail only allows", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 iodef "mailto:a@example.com"`}}}},
+		{name: "CAA allows the CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`, `example.com. CAA 0 issue "LetsEncrypt.org; validationmethods=dns-01"`}}}},
 		{
-			name: "a critical property that nobody knows", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 128 tbs "unknown"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{`critical CAA property "tbs"`},
-		},
-		{
-			name: "CAA is behind a CNAME", via: fleet.ChallengeHTTP01, world: &universe{servers: map[string][]string{"127.0.0.1": {traffic, edges, `x.edge.example. CAA 0 issue "other.example"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
-			reason: fleet.ReasonCAAForbidden, says: []string{"x.edge.example allows only other.example"},
+			name: "CAA allows another method", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; validationmethods=http-01,tls-alpn-01"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"example.com allows letsencrypt.org only by http-01,tls-alpn-01"},
 		},
 		{
-			name: "CAA cannot be looked up", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv}}, rcodes: map[string]int{"127.0.0.1 CAA api.example.com.": dns.RcodeServerFailure}},
-			reason: fleet.ReasonCAALookupFailed, says: []string{"SERVFAIL for api.example.com CAA"}, do: "answer questions for CAA",
+			name: "CAA allows another account", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/2"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"only for the account https://ca.example/acct/2"},
+		},
+		{name: "CAA allows the account", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/1"`}}}},
+		{
+			name: "CAA allows no CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `api.example.com. CAA 0 issue ";"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"api.example.com allows no certificate authority"}, wantAction: `add api.example.com CAA 0 issue "letsencrypt.org"`,
+		},
+		{name: "CAA has only iodef", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 iodef "mailto:a@example.com"`}}}},
+		{
+			name: "unknown critical CAA property", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 128 tbs "unknown"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{`critical CAA property "tbs"`},
 		},
 		{
-			name: "signatures that do not verify", world: &universe{servers: map[string][]string{"127.0.0.1": {dcv}}, bogus: "example.com."},
-			reason: fleet.ReasonDNSSECBogus, says: []string{"does not validate"}, do: "DS record",
+			name: "CAA is behind a CNAME", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {traffic, edges, `x.edge.example. CAA 0 issue "other.example"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"x.edge.example allows only other.example"},
+		},
+		{
+			name: "CAA cannot be looked up", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}, rcodes: map[string]int{"127.0.0.1 CAA api.example.com.": dns.RcodeServerFailure}},
+			reason: fleet.ReasonCAALookupFailed, wantMessages: []string{"SERVFAIL for api.example.com CAA"}, wantAction: "answer CAA queries",
+		},
+		{
+			name: "DNSSEC validation fails", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}, bogus: "example.com."},
+			reason: fleet.ReasonDNSSECBogus, wantMessages: []string{"does not validate"}, wantAction: "DS record",
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			tc.world.t = t
+			tc.fake.t = t
 			if tc.via == "" {
 				tc.via = fleet.ChallengeDNS01
 			}
 			h := fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}
-			v, err := tc.world.start().Preflight(t.Context(), h, zone, edge, tc.via, pebble)
+			v, err := tc.fake.start().Preflight(t.Context(), h, zone, edge, tc.via, pebble)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if v.OK != (tc.reason == "") || v.Reason != tc.reason || !strings.Contains(v.Action, tc.do) {
+			if v.OK != (tc.reason == "") || v.Reason != tc.reason || !strings.Contains(v.Action, tc.wantAction) {
 				t.Fatalf("%+v", v)
 			}
-			for _, s := range tc.says {
+			for _, s := range tc.wantMessages {
 				if !strings.Contains(v.Message, s) {
 					t.Errorf("%q is not in %q", s, v.Message)
 				}
@@ -229,8 +229,8 @@ func TestPreflight(t *testing.T) {
 	}
 }
 
-func TestWildcardsFollowIssuewild(t *testing.T) {
-	u := universe{t: t, servers: map[string][]string{"127.0.0.1": {
+func TestCAA_Issuewild(t *testing.T) {
+	u := fakeDNS{t: t, servers: map[string][]string{"127.0.0.1": {
 		`a.example. CAA 0 issue "letsencrypt.org"`, `b.example. CAA 0 issue "letsencrypt.org"`, `b.example. CAA 0 issuewild "other.example"`,
 	}}}
 	r := u.start()
@@ -244,15 +244,15 @@ func TestWildcardsFollowIssuewild(t *testing.T) {
 	}
 }
 
-func TestThePortWhereTheAuthorityLooksIsTried(t *testing.T) {
+func TestPreflight_ProbesChallengePort(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.21:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := universe{t: t, servers: map[string][]string{"127.0.0.1": {"api.example.com. A 127.0.0.21"}}}
+	u := fakeDNS{t: t, servers: map[string][]string{"127.0.0.1": {"api.example.com. A 127.0.0.21"}}}
 	r := u.start()
 	h := fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}
-	look := func(via fleet.ChallengeType) fleet.DNSVerdict {
+	preflight := func(via fleet.ChallengeType) fleet.DNSVerdict {
 		v, err := r.Preflight(t.Context(), h, zone, []netip.Addr{netip.MustParseAddr("127.0.0.21")}, via, fleet.CAIdentity{})
 		if err != nil {
 			t.Fatal(err)
@@ -261,38 +261,38 @@ func TestThePortWhereTheAuthorityLooksIsTried(t *testing.T) {
 	}
 	open, closed := l.Addr().(*net.TCPAddr).AddrPort().Port(), uint16(1)
 	r.HTTPPort, r.HTTPSPort = open, closed
-	if v := look(fleet.ChallengeHTTP01); !v.OK {
+	if v := preflight(fleet.ChallengeHTTP01); !v.OK {
 		t.Errorf("port 80 is open: %+v", v)
 	}
-	refused := look(fleet.ChallengeTLSALPN01)
+	refused := preflight(fleet.ChallengeTLSALPN01)
 	r.HTTPPort, r.HTTPSPort = closed, open
-	if v := look(fleet.ChallengeTLSALPN01); !v.OK {
+	if v := preflight(fleet.ChallengeTLSALPN01); !v.OK {
 		t.Errorf("port 443 is open: %+v", v)
 	}
-	for name, v := range map[string]fleet.DNSVerdict{"port 443 is closed": refused, "port 80 is closed": look(fleet.ChallengeHTTP01)} {
-		if v.Reason != fleet.ReasonHTTPUnreachable || !strings.Contains(v.Message, "port 1 of the edge 127.0.0.21 does not answer") || !strings.Contains(v.Action, "x.dcv.edge.example") {
+	for name, v := range map[string]fleet.DNSVerdict{"port 443 is closed": refused, "port 80 is closed": preflight(fleet.ChallengeHTTP01)} {
+		if v.Reason != fleet.ReasonHTTPUnreachable || !strings.Contains(v.Message, "port 1 of the edge 127.0.0.21 is unreachable") || !strings.Contains(v.Action, "x.dcv.edge.example") {
 			t.Errorf("%s: %+v", name, v)
 		}
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if v := look(fleet.ChallengeTLSALPN01); v.Reason != fleet.ReasonHTTPUnreachable {
-		t.Errorf("nobody listens any more: %+v", v)
+	if v := preflight(fleet.ChallengeTLSALPN01); v.Reason != fleet.ReasonHTTPUnreachable {
+		t.Errorf("after closing the listener: %+v", v)
 	}
 }
 
-func TestNameServersInsideOurNetworkAreNotAsked(t *testing.T) {
-	u := universe{t: t, servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}}
+func TestPreflight_SkipsPrivateNameServers(t *testing.T) {
+	u := fakeDNS{t: t, servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}}
 	r := u.start()
 	r.Private = nil
 	v, err := r.Preflight(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge, fleet.ChallengeDNS01, fleet.CAIdentity{})
-	if err != nil || !v.OK || u.asked.Load() != 0 {
-		t.Errorf("%+v, %v, %d questions", v, err, u.asked.Load())
+	if err != nil || !v.OK || u.queries.Load() != 0 {
+		t.Errorf("Preflight() = %+v, %v with %d queries, want OK and none", v, err, u.queries.Load())
 	}
 }
 
-func TestAnotherCDNIsNamed(t *testing.T) {
+func TestCheckHost_DetectsCDN(t *testing.T) {
 	for name, records := range map[string][]string{
 		"Cloudflare": {"api.example.com. A 104.16.1.1", "api.example.com. AAAA 2606:4700::1"}, "Amazon CloudFront": {"api.example.com. CNAME d1.cloudfront.net.", "d1.cloudfront.net. A 203.0.113.9"},
 	} {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// proxies are CDNs that answer for a name in its owner's stead, by the networks that they publish and by the names that
-// they give out. Where a name leads behind them cannot be seen in DNS.
+// proxies identifies well-known CDNs by their published networks and CNAME suffixes. A name behind a CDN hides its real
+// target.
 var proxies = []struct {
 	name     string
 	networks []netip.Prefix
@@ -35,7 +35,7 @@ func networks(cidrs ...string) []netip.Prefix {
 	return out
 }
 
-// proxyOf is the CDN that one of the names or addresses belongs to; empty if none.
+// proxyOf returns the CDN that any of the names or addresses belongs to, or "".
 func proxyOf(names []string, addrs []netip.Addr) string {
 	for _, p := range proxies {
 		for _, n := range names {

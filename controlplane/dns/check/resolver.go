@@ -1,6 +1,6 @@
-// Package check looks at the world's DNS as customers and certificate authorities see it: are a host's records as they
-// should be, and is the edge zone delegated to us. It asks recursive resolvers; it never answers, caches or retries
-// later (the leader's host loop does). When no resolver answers, the verdict is DNS_SERVFAIL.
+// Package check inspects public DNS as customers and CAs see it. It verifies the records of hosts and the delegation of
+// the edge zone through recursive resolvers. It does not cache or schedule retries; the leader's host loop does. If no
+// resolver responds, the verdict is DNS_SERVFAIL.
 package check
 
 import (
@@ -18,29 +18,29 @@ import (
 )
 
 const (
-	// timeout bounds one exchange with one resolver.
+	// timeout limits one exchange with one server.
 	timeout = 2 * time.Second
-	// maxHops bounds a chain of CNAMEs.
+	// maxHops limits the length of a CNAME chain.
 	maxHops = 8
 	// ednsSize is the UDP size that avoids fragmentation (DNS flag day 2020).
 	ednsSize = 1232
 )
 
-// Resolver asks recursive resolvers in order until one answers.
+// Resolver queries recursive resolvers in order until one answers.
 type Resolver struct {
 	// Servers are host:port addresses of recursive resolvers.
 	Servers []string
-	// AuthorityPort is the port of authoritative servers; 53 by default.
+	// AuthorityPort is the port of authoritative servers. The default is 53.
 	AuthorityPort uint16
-	// HTTPPort is the port at which edges answer HTTP-01; 0 means that it is not tried.
+	// HTTPPort is the port on which nodes serve HTTP-01. 0 disables the probe.
 	HTTPPort uint16
-	// HTTPSPort is the same for TLS-ALPN-01.
+	// HTTPSPort is the port on which nodes serve TLS-ALPN-01. 0 disables the probe.
 	HTTPSPort uint16
-	// Private are networks, not public, in which customers' name servers may be.
+	// Private are the non-public networks in which customers' name servers are allowed.
 	Private []netip.Prefix
 }
 
-// bogusError is an answer that is refused only because its signatures do not verify.
+// bogusError reports a lookup that failed only because of DNSSEC validation.
 type bogusError struct{ name string }
 
 // Error implements error.
@@ -48,7 +48,7 @@ func (e bogusError) Error() string {
 	return e.name + " does not validate: resolvers answer only with checking disabled"
 }
 
-// System returns the resolvers that this machine uses, from a file such as /etc/resolv.conf.
+// System returns a Resolver for the name servers in a resolv.conf file.
 func System(path string) (*Resolver, error) {
 	c, err := dns.ClientConfigFromFile(path)
 	if err != nil {
@@ -61,14 +61,15 @@ func System(path string) (*Resolver, error) {
 	return r, nil
 }
 
-// exchange asks one question. An answer is NOERROR or NXDOMAIN; anything else is an error that says who said what.
+// exchange sends a query to each resolver until one returns NOERROR or NXDOMAIN. Otherwise it returns the error of each
+// resolver.
 func (r *Resolver) exchange(ctx context.Context, name string, qtype uint16) (*dns.Msg, error) {
 	if len(r.Servers) == 0 {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "resolvers", "no resolvers are configured: set dns_resolvers")
+		return nil, fleet.NewError(fleet.ErrUnavailable, "resolvers", "no resolvers are configured: set resolvers")
 	}
 	var errs []error
 	for _, server := range r.Servers {
-		m, err := r.ask(ctx, server, name, qtype)
+		m, err := r.queryResolver(ctx, server, name, qtype)
 		if err == nil {
 			return m, nil
 		}
@@ -83,17 +84,16 @@ func (r *Resolver) exchange(ctx context.Context, name string, qtype uint16) (*dn
 	return nil, errors.Join(errs...)
 }
 
-// ask asks one recursive resolver. One that refuses is asked once more without validation: an answer then says that
-// DNSSEC is what is wrong.
-func (r *Resolver) ask(ctx context.Context, server, name string, qtype uint16) (*dns.Msg, error) {
-	m, err := ask(ctx, server, question(name, qtype))
+// queryResolver queries one resolver. After SERVFAIL it retries with checking disabled to detect a DNSSEC failure.
+func (r *Resolver) queryResolver(ctx context.Context, server, name string, qtype uint16) (*dns.Msg, error) {
+	m, err := query(ctx, server, question(name, qtype))
 	if failed, ok := errors.AsType[rcodeError](err); !ok || failed.rcode != dns.RcodeServerFailure {
 		return m, err
 	}
-	again := question(name, qtype)
-	again.CheckingDisabled = true
-	if _, unchecked := ask(ctx, server, again); unchecked == nil {
-		return nil, bogusError{plain(name)}
+	retry := question(name, qtype)
+	retry.CheckingDisabled = true
+	if _, retryErr := query(ctx, server, retry); retryErr == nil {
+		return nil, bogusError{normalize(name)}
 	}
 	return nil, err
 }
@@ -105,19 +105,19 @@ func question(name string, qtype uint16) *dns.Msg {
 	return req
 }
 
-// rcodeError is an answer that is none.
+// rcodeError is a response with an error code.
 type rcodeError struct {
-	rcode int
-	of    dns.Question
+	rcode    int
+	question dns.Question
 }
 
 // Error implements error.
 func (e rcodeError) Error() string {
-	return fmt.Sprintf("%s for %s %s", dns.RcodeToString[e.rcode], strings.TrimSuffix(e.of.Name, "."), dns.TypeToString[e.of.Qtype])
+	return fmt.Sprintf("%s for %s %s", dns.RcodeToString[e.rcode], strings.TrimSuffix(e.question.Name, "."), dns.TypeToString[e.question.Qtype])
 }
 
-// ask puts a question to one server.
-func ask(ctx context.Context, server string, req *dns.Msg) (*dns.Msg, error) {
+// query sends req to one server, falling back to TCP if the response is truncated.
+func query(ctx context.Context, server string, req *dns.Msg) (*dns.Msg, error) {
 	m, err := roundTrip(ctx, "udp", server, req)
 	if err == nil && m.Truncated {
 		m, err = roundTrip(ctx, "tcp", server, req)
@@ -135,20 +135,20 @@ func roundTrip(ctx context.Context, network, server string, req *dns.Msg) (*dns.
 	c := dns.Client{Net: network, Timeout: timeout}
 	m, _, err := c.ExchangeContext(ctx, req, server)
 	if op, ok := errors.AsType[*net.OpError](err); ok {
-		// Without the local port: the text is stored, and must not differ between equal failures.
+		// Omit the local port. The text is stored and must be identical for equal failures.
 		return nil, fmt.Errorf("%s: %w", op.Op, op.Err)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if len(m.Question) != 1 || m.Question[0].Qtype != req.Question[0].Qtype || !strings.EqualFold(m.Question[0].Name, req.Question[0].Name) {
-		return nil, errors.New("answer to another question")
+		return nil, errors.New("response does not match the question")
 	}
 	return m, nil
 }
 
-// chain follows CNAMEs from name, one question a hop, and returns the targets. It stops at until, which need not
-// resolve. The error is of the hop where resolvers stopped answering.
+// chain follows CNAMEs from name, one query per hop, and returns the targets. It stops at until, which need not
+// resolve. On error it returns the targets found so far.
 func (r *Resolver) chain(ctx context.Context, name, until string) ([]string, error) {
 	var targets []string
 	for range maxHops {
@@ -158,15 +158,15 @@ func (r *Resolver) chain(ctx context.Context, name, until string) ([]string, err
 		}
 		next := ""
 		for _, rr := range m.Answer {
-			if c, ok := rr.(*dns.CNAME); ok && same(c.Hdr.Name, name) {
-				next = plain(c.Target)
+			if c, ok := rr.(*dns.CNAME); ok && sameName(c.Hdr.Name, name) {
+				next = normalize(c.Target)
 			}
 		}
 		if next == "" {
 			return targets, nil
 		}
 		targets = append(targets, next)
-		if same(next, until) {
+		if sameName(next, until) {
 			return targets, nil
 		}
 		name = next
@@ -174,7 +174,7 @@ func (r *Resolver) chain(ctx context.Context, name, until string) ([]string, err
 	return targets, fmt.Errorf("more than %d CNAMEs in a row", maxHops)
 }
 
-// plain is a name as people write it.
-func plain(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+// normalize returns name in lowercase without the trailing dot.
+func normalize(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
-func same(a, b string) bool { return plain(a) == plain(b) }
+func sameName(a, b string) bool { return normalize(a) == normalize(b) }

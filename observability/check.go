@@ -14,11 +14,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// prefix of every metric of ours; what libraries emit under other names is theirs.
+// prefix distinguishes Edgefleet's metrics from those of libraries.
 const prefix = "edgefleet_"
 
-// CheckExposition holds a scrape of /metrics against the registry: each of our series must be declared with this
-// name, type and exactly these label keys. The error lists everything that differs.
+// CheckExposition validates a /metrics scrape against the registry. Every Edgefleet series must be declared with the
+// same name, type and label keys. The error lists all differences.
 func CheckExposition(r io.Reader) error {
 	parser := expfmt.NewTextParser(model.LegacyValidation)
 	families, err := parser.TextToMetricFamilies(r)
@@ -36,7 +36,7 @@ func CheckExposition(r io.Reader) error {
 	return errors.Join(errs...)
 }
 
-// Undeclared says how what this process emits now differs from the registry; nothing means that it does not.
+// Undeclared returns the differences between the metrics that this process currently emits and the registry.
 func (t *Telemetry) Undeclared() []string {
 	families, err := t.registry.Gather()
 	if err != nil {

@@ -10,14 +10,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Health holds the state of the checks that decide whether this process is ready for work. The zero value is ready.
+// Health tracks the readiness checks of a process. The zero value is ready.
 type Health struct {
 	mu       sync.Mutex
 	failing  map[string]string
 	degraded map[string]string
 }
 
-// Set records the state of one check: nil means that it passes. Errors are shown on /readyz: they hold no secrets.
+// Set records the result of a readiness check, where nil means passing. Errors are shown on /readyz and must not
+// contain secrets.
 func (h *Health) Set(check string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -31,7 +32,7 @@ func (h *Health) Set(check string, err error) {
 	h.failing[check] = err.Error()
 }
 
-// Degrade records the state of something that this process works without: it is shown on /readyz and leaves it ready.
+// Degrade records the state of an optional dependency. An error is shown on /readyz but does not affect readiness.
 func (h *Health) Degrade(check string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -45,23 +46,22 @@ func (h *Health) Degrade(check string, err error) {
 	h.degraded[check] = err.Error()
 }
 
-// Degraded returns what this process works without now, with the errors; empty means nothing.
+// Degraded returns the errors of the degraded dependencies, by name.
 func (h *Health) Degraded() map[string]string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return maps.Clone(h.degraded)
 }
 
-// Ready returns the failing checks with their errors; empty means ready.
+// Ready returns the errors of the failing checks, by name. An empty result means that the process is ready.
 func (h *Health) Ready() map[string]string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return maps.Clone(h.failing)
 }
 
-// Handler serves the admin endpoints, which belong on a loopback or management address: /metrics for Prometheus,
-// /healthz which answers as long as the process lives, /readyz which answers 503 with the failing checks, and
-// /debug/pprof for Go's profiles.
+// Handler serves the admin endpoints: /metrics, /healthz (liveness), /readyz (503 with the failing checks) and
+// /debug/pprof. Expose it only on a loopback or management address.
 func (t *Telemetry) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(t.registry, promhttp.HandlerOpts{}))

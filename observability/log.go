@@ -30,14 +30,14 @@ func newHandler(o Options) (slog.Handler, error) {
 	if o.Instance != "" {
 		attrs = append(attrs, slog.String("instance", o.Instance))
 	}
-	return traced{h.WithAttrs(attrs)}, nil
+	return traceHandler{h.WithAttrs(attrs)}, nil
 }
 
-// traced adds the ids of the context's span to each record, so that logs and traces find each other.
-type traced struct{ slog.Handler }
+// traceHandler adds the context's trace and span IDs to each record to correlate logs with traces.
+type traceHandler struct{ slog.Handler }
 
 // Handle implements slog.Handler.
-func (h traced) Handle(ctx context.Context, r slog.Record) error {
+func (h traceHandler) Handle(ctx context.Context, r slog.Record) error {
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() {
 		r.AddAttrs(slog.String("trace_id", sc.TraceID().String()), slog.String("span_id", sc.SpanID().String()))
 	}
@@ -45,11 +45,11 @@ func (h traced) Handle(ctx context.Context, r slog.Record) error {
 }
 
 // WithAttrs implements slog.Handler.
-func (h traced) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return traced{h.Handler.WithAttrs(attrs)}
+func (h traceHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return traceHandler{h.Handler.WithAttrs(attrs)}
 }
 
 // WithGroup implements slog.Handler.
-func (h traced) WithGroup(name string) slog.Handler {
-	return traced{h.Handler.WithGroup(name)}
+func (h traceHandler) WithGroup(name string) slog.Handler {
+	return traceHandler{h.Handler.WithGroup(name)}
 }

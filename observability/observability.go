@@ -1,9 +1,9 @@
-// Package observability sets up logs, traces and metrics for every program: one slog logger, one OpenTelemetry tracer
-// and meter, the admin handler with /metrics, /healthz and /readyz, and the registry of all metrics.
+// Package observability sets up logging, tracing and metrics for every binary. It provides a slog logger, an
+// OpenTelemetry tracer and meter, the admin HTTP handler, and the registry of all metrics.
 //
-// It owns no business of its own: areas declare a metric as a row of the table in metrics.go and get the instrument
-// from Telemetry. Metrics are always there to be scraped; they and traces are also pushed by OTLP if an endpoint is
-// configured. A collector that is away costs log lines and dropped spans, never a wait on a caller's path.
+// To add a metric, declare it in metrics.go and get its instrument from Telemetry. Metrics can always be scraped.
+// Metrics and traces are also pushed over OTLP if an endpoint is configured. An unavailable collector causes log
+// messages and dropped spans but never blocks a caller.
 package observability
 
 import (
@@ -31,32 +31,32 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Version is the version of the program, set by the linker.
+// Version is the version of the binary, set by the linker.
 var Version = "dev"
 
-// scope names our instruments and spans among those of libraries.
+// scope is the OpenTelemetry instrumentation scope.
 const scope = "github.com/edgefleet/edgefleet"
 
-// Options say who emits, and where to.
+// Options identifies the process and configures its telemetry output.
 type Options struct {
-	// Service is the program, for example edgenode; required.
+	// Service is the name of the binary, such as edgenode. It is required.
 	Service string
-	// Instance is the node or member; empty if the program has none.
+	// Instance is the node or member ID, if any.
 	Instance string
-	// OTLPEndpoint is the base URL of an OpenTelemetry collector (OTLP over HTTP), for example
-	// http://127.0.0.1:4318; empty pushes nothing.
+	// OTLPEndpoint is the base URL of an OTLP/HTTP collector, such as http://127.0.0.1:4318. If empty, export is
+	// disabled.
 	OTLPEndpoint string
 	// LogLevel is debug, info (default), warn or error.
 	LogLevel string
 	// LogFormat is text (default) or json.
 	LogFormat string
-	// Output receives the log, standard error by default.
+	// Output receives the log. The default is standard error.
 	Output io.Writer
 }
 
-// Telemetry is what the parts of one process emit through.
+// Telemetry is the logger, tracer, metrics and health state of a process.
 type Telemetry struct {
-	// Logger adds service and instance, and the trace of the context.
+	// Logger adds the service, instance and trace IDs to each record.
 	Logger *slog.Logger
 	Tracer trace.Tracer
 	// Health feeds /readyz.
@@ -68,11 +68,11 @@ type Telemetry struct {
 	traces      *sdktrace.TracerProvider
 }
 
-// Setup starts the telemetry of a process; Shutdown ends it. It connects to nothing: a collector that cannot be reached
-// shows in the log when the first batch is due.
+// Setup creates the telemetry of a process, which must be stopped with Shutdown. It does not connect to the collector,
+// so connection errors are logged at the first export.
 func Setup(ctx context.Context, o Options) (*Telemetry, error) {
 	if o.Service == "" {
-		return nil, fleet.Invalid("service", "telemetry needs the name of the service")
+		return nil, fleet.Invalid("service", "a service name is required")
 	}
 	if o.Output == nil {
 		o.Output = os.Stderr
@@ -87,24 +87,25 @@ func Setup(ctx context.Context, o Options) (*Telemetry, error) {
 	}
 	log := slog.New(handler)
 	if o.OTLPEndpoint != "" {
-		// OpenTelemetry reports failed exports to one process-wide handler, by default to the standard logger.
+		// OpenTelemetry reports export failures to a global handler, which defaults to the standard logger.
 		otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
-			log.WarnContext(context.WithoutCancel(ctx), "telemetry export", "err", err)
+			log.WarnContext(context.WithoutCancel(ctx), "failed to export telemetry", "err", err)
 		}))
 	}
 	return build(log, o, e)
 }
 
-// Discard emits nowhere; all instruments work and can be scraped from Handler. It is for tests.
+// Discard returns a Telemetry for tests that discards logs and exports nothing. Its metrics can still be scraped from
+// Handler.
 func Discard() *Telemetry {
 	t, err := build(slog.New(slog.DiscardHandler), Options{Service: "test"}, exporters{})
 	if err != nil {
-		panic(err) // no input can cause it
+		panic(err) // unreachable
 	}
 	return t
 }
 
-// exporters push to a collector; both are nil without one.
+// exporters are the OTLP exporters. Both are nil without a collector.
 type exporters struct {
 	traces  sdktrace.SpanExporter
 	metrics sdkmetric.Exporter
@@ -116,10 +117,10 @@ func newExporters(ctx context.Context, endpoint string) (exporters, error) {
 	}
 	u, err := url.Parse(endpoint)
 	if err == nil && u.User != nil {
-		return exporters{}, fleet.Invalid("otlp_endpoint", "the collector's URL holds credentials: give them in the environment variable OTEL_EXPORTER_OTLP_HEADERS")
+		return exporters{}, fleet.Invalid("otlp_endpoint", "the collector URL must not contain credentials: set them in the OTEL_EXPORTER_OTLP_HEADERS environment variable")
 	}
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" {
-		return exporters{}, fleet.Invalid("otlp_endpoint", "%q is not the base URL of a collector: give one such as http://127.0.0.1:4318", endpoint)
+		return exporters{}, fleet.Invalid("otlp_endpoint", "%q is not a valid collector base URL, such as http://127.0.0.1:4318", endpoint)
 	}
 	traces, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(u.JoinPath("v1/traces").String()))
 	if err != nil {
@@ -139,14 +140,14 @@ func build(log *slog.Logger, o Options, e exporters) (*Telemetry, error) {
 		attribute.String("service.version", Version),
 	))
 	if err != nil {
-		return nil, fmt.Errorf("describe process: %w", err)
+		return nil, fmt.Errorf("build telemetry resource: %w", err)
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	reader, err := otelprometheus.New(
 		otelprometheus.WithRegisterer(registry),
 		otelprometheus.WithoutScopeInfo(),
-		// The registry's names are the final ones: no suffix is added.
+		// Declared names are final, so add no suffixes.
 		otelprometheus.WithTranslationStrategy(otlptranslator.UnderscoreEscapingWithoutSuffixes),
 	)
 	if err != nil {
@@ -171,7 +172,7 @@ func build(log *slog.Logger, o Options, e exporters) (*Telemetry, error) {
 	return t, nil
 }
 
-// Shutdown pushes what is left and stops, at the latest when ctx ends.
+// Shutdown flushes pending telemetry and stops the exporters. It returns when ctx ends at the latest.
 func (t *Telemetry) Shutdown(ctx context.Context) error {
 	if err := errors.Join(t.traces.Shutdown(ctx), t.meters.Shutdown(ctx)); err != nil {
 		return fmt.Errorf("shut down telemetry: %w", err)

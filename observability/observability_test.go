@@ -29,7 +29,7 @@ func get(t *testing.T, tel *observability.Telemetry, path string) (int, string) 
 	return w.Code, w.Body.String()
 }
 
-func TestScrapeShowsTheBuildAndMatchesTheRegistry(t *testing.T) {
+func TestHandler_Metrics(t *testing.T) {
 	tel := observability.Discard()
 	code, body := get(t, tel, "/metrics")
 	if code != http.StatusOK || !strings.Contains(body, `edgefleet_build_info{version="dev"} 1`) {
@@ -43,13 +43,13 @@ func TestScrapeShowsTheBuildAndMatchesTheRegistry(t *testing.T) {
 	}
 }
 
-func TestEveryDeclaredMetricCanBeMade(t *testing.T) {
+func TestMetrics_AllInstantiable(t *testing.T) {
 	tel := observability.Discard()
 	for _, m := range observability.Metrics() {
 		switch m.Kind {
 		case observability.KindCounter:
 			if tel.Counter(m.Name) != tel.Counter(m.Name) {
-				t.Errorf("%s is made twice", m.Name)
+				t.Errorf("%s is not cached", m.Name)
 			}
 		case observability.KindHistogram:
 			tel.Histogram(m.Name)
@@ -62,39 +62,39 @@ func TestEveryDeclaredMetricCanBeMade(t *testing.T) {
 	}
 }
 
-func TestRegistryRowsAreWellFormed(t *testing.T) {
+func TestMetrics_WellFormed(t *testing.T) {
 	name := regexp.MustCompile(`^edgefleet_[a-z][a-z0-9]*(_[a-z0-9]+)*$`)
 	label := regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
 	seen := map[string]bool{}
 	for _, m := range observability.Metrics() {
 		if !name.MatchString(m.Name) || seen[m.Name] {
-			t.Errorf("%q is not a name, or declared twice", m.Name)
+			t.Errorf("%q is invalid or declared twice", m.Name)
 		}
 		seen[m.Name] = true
 		if (m.Kind == observability.KindCounter) != strings.HasSuffix(m.Name, "_total") {
-			t.Errorf("%s: counters, and nothing else, end in _total", m.Name)
+			t.Errorf("%s: exactly the counters must end in _total", m.Name)
 		}
 		if m.Kind == observability.KindHistogram && (m.Unit != "s" || !strings.HasSuffix(m.Name, "_seconds")) {
-			t.Errorf("%s: histograms count seconds", m.Name)
+			t.Errorf("%s: histograms must be in seconds", m.Name)
 		}
 		if m.Unit == "" || !strings.HasSuffix(m.Description, ".") {
-			t.Errorf("%s needs a unit and a sentence that describes it", m.Name)
+			t.Errorf("%s needs a unit and a description that ends with a period", m.Name)
 		}
 		for i, l := range m.Labels {
 			if !label.MatchString(l) || slices.Contains([]string{"le", "quantile", "job", "instance"}, l) || slices.Contains(m.Labels[:i], l) {
-				t.Errorf("%s: %q cannot be a label", m.Name, l)
+				t.Errorf("%s: invalid label %q", m.Name, l)
 			}
 		}
 	}
 }
 
-func TestExpositionIsRefused(t *testing.T) {
+func TestCheckExposition(t *testing.T) {
 	for name, tc := range map[string]struct{ body, want string }{
-		"when a name is not declared": {"# TYPE edgefleet_nonsense_total counter\nedgefleet_nonsense_total 1\n", "edgefleet_nonsense_total is not declared"},
-		"when the type differs":       {"# TYPE edgefleet_build_info counter\nedgefleet_build_info{version=\"1\"} 1\n", "is a counter and declared as a gauge"},
-		"when a label is missing":     {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info 1\n", "declared with [version]"},
-		"when a label is too much":    {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info{ip=\"1\",version=\"1\"} 1\n", "has the labels [ip version]"},
-		"when it is none":             {"<html>", "not a Prometheus exposition"},
+		"undeclared name": {"# TYPE edgefleet_nonsense_total counter\nedgefleet_nonsense_total 1\n", "edgefleet_nonsense_total is not declared"},
+		"wrong type":      {"# TYPE edgefleet_build_info counter\nedgefleet_build_info{version=\"1\"} 1\n", "is a counter and declared as a gauge"},
+		"missing label":   {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info 1\n", "declared with [version]"},
+		"extra label":     {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info{ip=\"1\",version=\"1\"} 1\n", "has the labels [ip version]"},
+		"invalid format":  {"<html>", "not a Prometheus exposition"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := observability.CheckExposition(strings.NewReader(tc.body))
@@ -104,15 +104,15 @@ func TestExpositionIsRefused(t *testing.T) {
 		})
 	}
 	if err := observability.CheckExposition(strings.NewReader("# TYPE other counter\nother{x=\"1\"} 1\n")); err != nil {
-		t.Errorf("a library's metric is refused: %v", err)
+		t.Errorf("a library metric was rejected: %v", err)
 	}
 }
 
-func TestACounterWithoutLabelsIsShownBeforeItCounts(t *testing.T) {
+func TestCounter_StartsAtZero(t *testing.T) {
 	tel := observability.Discard()
 	tel.Counter("edgefleet_proxy_panics_total")
 	if _, body := get(t, tel, "/metrics"); !strings.Contains(body, "\nedgefleet_proxy_panics_total 0\n") {
-		t.Errorf("it is not in:\n%s", body)
+		t.Errorf("counter is missing from:\n%s", body)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestUndeclaredInstrumentsPanic(t *testing.T) {
 	}
 }
 
-func TestReadinessListsFailingChecks(t *testing.T) {
+func TestHandler_Readiness(t *testing.T) {
 	tel := observability.Discard()
 	if code, _ := get(t, tel, "/healthz"); code != http.StatusOK {
 		t.Errorf("healthz: %d", code)
@@ -156,7 +156,7 @@ func TestReadinessListsFailingChecks(t *testing.T) {
 	}
 }
 
-func TestLogCarriesServiceInstanceAndTrace(t *testing.T) {
+func TestLogger_Attributes(t *testing.T) {
 	var out bytes.Buffer
 	tel, err := observability.Setup(t.Context(), observability.Options{Service: "edgenode", Instance: "n1", LogFormat: "json", LogLevel: "warn", Output: &out})
 	if err != nil {
@@ -184,7 +184,7 @@ func TestLogCarriesServiceInstanceAndTrace(t *testing.T) {
 	}
 }
 
-func TestOptionsAreRefusedWithTheField(t *testing.T) {
+func TestSetup_RejectsInvalidOptions(t *testing.T) {
 	for field, o := range map[string]observability.Options{
 		"service":       {},
 		"log_level":     {Service: "x", LogLevel: "loud"},
@@ -202,7 +202,7 @@ func TestOptionsAreRefusedWithTheField(t *testing.T) {
 	}
 }
 
-// collector is an HTTP server that notes what was pushed to it.
+// collector is an HTTP server that records the bytes pushed to each path.
 type collector struct {
 	mu    sync.Mutex
 	paths map[string]int
@@ -216,7 +216,7 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/x-protobuf")
 }
 
-func TestTracesAndMetricsArePushedToTheCollector(t *testing.T) {
+func TestSetup_ExportsOTLP(t *testing.T) {
 	c := &collector{paths: map[string]int{}}
 	srv := httptest.NewServer(c)
 	defer srv.Close()
@@ -236,7 +236,7 @@ func TestTracesAndMetricsArePushedToTheCollector(t *testing.T) {
 	}
 }
 
-func TestShutdownEndsWithItsContextWhenTheCollectorIsAway(t *testing.T) {
+func TestShutdown_UnreachableCollector(t *testing.T) {
 	srv := httptest.NewServer(http.NotFoundHandler())
 	srv.Close()
 	tel, err := observability.Setup(t.Context(), observability.Options{Service: "controlplane", OTLPEndpoint: srv.URL, Output: io.Discard})
@@ -248,11 +248,11 @@ func TestShutdownEndsWithItsContextWhenTheCollectorIsAway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if err := tel.Shutdown(ctx); err == nil {
-		t.Error("nothing was pushed and nothing is said")
+		t.Error("Shutdown() with an unreachable collector returned no error")
 	}
 }
 
-func TestTextIsTheDefaultLogFormat(t *testing.T) {
+func TestLogger_DefaultsToText(t *testing.T) {
 	var out bytes.Buffer
 	tel, err := observability.Setup(t.Context(), observability.Options{Service: "fleetctl", Output: &out})
 	if err != nil {

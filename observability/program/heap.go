@@ -9,31 +9,31 @@ import (
 )
 
 const (
-	// headroom is what a heap may at least grow by between two garbage collections, if that is no more than mostPercent of
-	// what lives in it: a small one under load would be collected several times a second, for a tenth of a processor.
-	headroom    = 256 << 20
-	mostPercent = 400
-	// leastPercent is the runtime's own default.
-	leastPercent = 100
+	// headroom is the target heap growth between collections, capped at maxPercent of the live heap. Under load, a
+	// small heap would otherwise be collected several times per second, costing a tenth of a core.
+	headroom   = 256 << 20
+	maxPercent = 400
+	// minPercent is the runtime's default GOGC.
+	minPercent   = 100
 	headroomTick = time.Second
 )
 
-// Headroom lets a small heap grow further between two garbage collections than the runtime would, until ctx ends; a large
-// one is collected as ever. With GOGC set, it does nothing. GOMEMLIMIT holds all the same.
-func Headroom(ctx context.Context) {
+// TuneGC raises GOGC while the heap is small, until ctx is done. Large heaps use the default. It does nothing if GOGC
+// is set, and GOMEMLIMIT still applies.
+func TuneGC(ctx context.Context) {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	defer debug.SetGCPercent(debug.SetGCPercent(leastPercent))
+	defer debug.SetGCPercent(debug.SetGCPercent(minPercent))
 	tick := time.NewTicker(headroomTick)
 	defer tick.Stop()
-	for now := leastPercent; ; {
+	for current := minPercent; ; {
 		metrics.Read(live)
-		// It stops the world for a moment, so not for a little.
-		if next := percent(live[0].Value.Uint64()); next < now*9/10 || next > now*11/10 {
+		// SetGCPercent stops the world, so skip changes of less than 10%.
+		if next := percent(live[0].Value.Uint64()); next < current*9/10 || next > current*11/10 {
 			debug.SetGCPercent(next)
-			now = next
+			current = next
 		}
 		select {
 		case <-ctx.Done():
@@ -43,7 +43,7 @@ func Headroom(ctx context.Context) {
 	}
 }
 
-// percent is the GOGC for a heap in which that many bytes live.
+// percent returns the GOGC value for a live heap of the given size in bytes.
 func percent(live uint64) int {
-	return int(min(max(headroom*100/max(live, 1), leastPercent), mostPercent))
+	return int(min(max(headroom*100/max(live, 1), minPercent), maxPercent))
 }

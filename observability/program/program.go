@@ -1,7 +1,5 @@
-// Package program is what the command lines of all daemons have in common: usage errors, one line on standard error,
-// exit codes, and the version command.
-//
-// It owns no command of its own. The exit codes are those of the error table in package fleet.
+// Package program provides the behavior shared by all daemons: usage errors, single-line error output, exit codes, the
+// version command and garbage collector tuning. Exit codes come from the error table in package fleet.
 package program
 
 import (
@@ -16,30 +14,30 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// usageError is a command line that makes no sense.
-type usageError struct{ command, what string }
+// usageError reports an invalid command line.
+type usageError struct{ command, message string }
 
-func (e usageError) Error() string { return e.what + "; see '" + e.command + " --help'" }
+func (e usageError) Error() string { return e.message + "; see '" + e.command + " --help'" }
 
-// Usage is a usage error of c, for what cobra does not find itself.
+// Usage returns a usage error of c, for mistakes that cobra does not detect.
 func Usage(c *cobra.Command, format string, args ...any) error {
 	return usageError{c.CommandPath(), fmt.Sprintf(format, args...)}
 }
 
-// NoArguments refuses arguments, and names an unknown command as such.
+// NoArguments is a cobra.PositionalArgs that rejects all arguments and unknown subcommands.
 func NoArguments(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	what := "unexpected argument"
+	message := "unexpected argument"
 	if c.HasSubCommands() {
-		what = "unknown command"
+		message = "unknown command"
 	}
-	return usageError{c.CommandPath(), fmt.Sprintf("%s %q", what, args[0])}
+	return usageError{c.CommandPath(), fmt.Sprintf("%s %q", message, args[0])}
 }
 
-// Execute runs a command line and returns the exit code: 2 for one that makes no sense, else by the error's kind. The
-// error is one line on the command's standard error. Without a subcommand it shows the help.
+// Execute runs root and returns the exit code: 2 for a usage error, and otherwise the code of the error's kind. It
+// prints an error as a single line on standard error, and prints the help if no subcommand is given.
 func Execute(ctx context.Context, root *cobra.Command) int {
 	root.SilenceErrors, root.SilenceUsage, root.Version = true, true, observability.Version
 	root.Args = NoArguments

@@ -17,13 +17,13 @@ func TestExecute(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		"a command that works":          {[]string{"work"}, 0, "done", ""},
-		"an error has its kind's code":  {[]string{"conflict"}, 6, "", "demo: two lines; in one\n"},
-		"an unknown command":            {[]string{"dance"}, 2, "", `demo: unknown command "dance"; see 'demo --help'`},
-		"an unknown flag":               {[]string{"work", "--fast"}, 2, "", "see 'demo work --help'"},
-		"an argument that is not asked": {[]string{"work", "now"}, 2, "", `unexpected argument "now"`},
-		"no command shows the help":     {nil, 0, "Usage:", ""},
-		"the version":                   {[]string{"version"}, 0, "dev\n", ""},
+		"success":                 {[]string{"work"}, 0, "done", ""},
+		"exit code by error kind": {[]string{"conflict"}, 6, "", "demo: two lines; in one\n"},
+		"unknown command":         {[]string{"dance"}, 2, "", `demo: unknown command "dance"; see 'demo --help'`},
+		"unknown flag":            {[]string{"work", "--fast"}, 2, "", "see 'demo work --help'"},
+		"unexpected argument":     {[]string{"work", "now"}, 2, "", `unexpected argument "now"`},
+		"no command prints help":  {nil, 0, "Usage:", ""},
+		"version":                 {[]string{"version"}, 0, "dev\n", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var stdout, stderr bytes.Buffer

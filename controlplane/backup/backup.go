@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/keys"
+	"github.com/edgefleet/edgefleet/controlplane/pacing"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
@@ -119,4 +120,44 @@ func requireKeys(sealer keyring.Sealer, cluster fleet.ClusterID, names []string)
 // Origin returns the reference to e that is stored in an incarnation record.
 func Origin(e snapshot.Envelope) fleet.SnapshotOrigin {
 	return fleet.SnapshotOrigin{Incarnation: e.Incarnation, Index: e.Index, Time: e.Time, StateHash: e.StateHash}
+}
+
+// throttle pauses between the reads or writes of a background backup so that requests take priority. It fails once ctx
+// is done.
+type throttle struct {
+	ctx   context.Context //nolint:containedctx // io.Reader and io.Writer take no context
+	pacer pacing.Pacer
+}
+
+func (t *throttle) pause() error {
+	t.pacer.Pause(t.ctx.Done())
+	return t.ctx.Err()
+}
+
+// throttledWriter pauses before each write to w.
+type throttledWriter struct {
+	throttle
+	w io.Writer
+}
+
+// Write implements io.Writer.
+func (t *throttledWriter) Write(p []byte) (int, error) {
+	if err := t.pause(); err != nil {
+		return 0, err
+	}
+	return t.w.Write(p)
+}
+
+// throttledReader pauses before each read from r.
+type throttledReader struct {
+	throttle
+	r io.Reader
+}
+
+// Read implements io.Reader.
+func (t *throttledReader) Read(p []byte) (int, error) {
+	if err := t.pause(); err != nil {
+		return 0, err
+	}
+	return t.r.Read(p)
 }

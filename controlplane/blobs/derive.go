@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
+	"github.com/edgefleet/edgefleet/fleet/iplist"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -238,4 +239,85 @@ func (d *deriver) reencrypt(key fleet.Sealed, aad []byte) (fleet.Sealed, error) 
 	}
 	defer clear(plain)
 	return d.group.Seal(plain, aad)
+}
+
+// deriveLists derives the leaf for a tenant's IP lists. A tenant without lists gets an empty leaf, which trees omit.
+func deriveLists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
+	b := fleet.ListsBundle{Tenant: t}
+	var entries []fleet.BundleEntry
+	for _, e := range v.ListEntriesOf(t) {
+		entries = append(entries, fleet.BundleEntry{Target: e.Target, List: e.List, Until: fleet.UnixExpiry(e.ExpiresAt)})
+	}
+	chunks, err := iplist.SplitEntries(entries)
+	if err != nil {
+		return bundle.Leaf{}, err
+	}
+	var parts []bundle.Leaf
+	for _, chunk := range chunks {
+		parts = append(parts, bundle.NewLeaf(chunk))
+		b.Entries = append(b.Entries, parts[len(parts)-1].Digest)
+	}
+	for _, f := range v.FeedsOf(t) {
+		b.Feeds = append(b.Feeds, fleet.BundleFeed{List: f.List, Until: fleet.UnixExpiry(f.ExpiresAt), Chunks: f.Chunks})
+		for _, d := range f.Chunks {
+			chunk, ok := v.FeedChunk(t, f.Name, d)
+			if !ok {
+				return bundle.Leaf{}, fleet.NewError(fleet.ErrCorrupt, "feed", "chunk %s of feed %s is not in the state", d.Short(), f.Name)
+			}
+			parts = append(parts, bundle.Leaf{Digest: d, Bytes: chunk.Data})
+		}
+	}
+	if len(entries)+len(b.Feeds) == 0 {
+		return bundle.Leaf{}, nil
+	}
+	leaf, err := json.Marshal(b)
+	if err != nil {
+		return bundle.Leaf{}, fmt.Errorf("encode lists: %w", err)
+	}
+	return bundle.NewLeaf(leaf, parts...), nil
+}
+
+// originCerts re-encrypts the keys of the client certificates that nodes present to a tenant's origins. They are part
+// of the certificate tree and reference origins by URL, so a rotation does not change the configuration tree. A node
+// may briefly know a new Consul instance before its certificate, and then retries.
+func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error) {
+	var out []fleet.BundleOriginCert
+	for _, c := range d.view.OriginCertsOfTenant(t) {
+		var servers []string
+		if o := (fleet.Origin{URL: c.Origin}); o.IsConsul() {
+			resolved, _ := d.view.HostOrigins(c.Host)
+			if servers = o.ServersOf(resolved); len(servers) == 0 {
+				continue
+			}
+		}
+		sealed, err := d.reencrypt(c.Key, keyring.OriginKeyAAD(c.OriginCert))
+		if err != nil {
+			return nil, fmt.Errorf("key of %s for %s: %w", c.Host, c.Origin, err)
+		}
+		out = append(out, fleet.BundleOriginCert{Host: c.Host, Origin: c.Origin, Servers: servers, Generation: c.Generation, SPKI: c.SPKI, Chain: c.Chain, Key: sealed})
+	}
+	return out, nil
+}
+
+// rolloutTrees returns the single-blob trees that rollouts control: the managed rules assignment, whose content is in
+// Files, and the kill switches. A group that never had either has no such tree, except that a restore always produces a
+// kill switch tree.
+func rolloutTrees(v *state.View) map[slot]bundle.Tree {
+	trees := map[slot]bundle.Tree{}
+	add := func(g fleet.GroupName, kind fleet.ManifestKind, raw []byte) {
+		root := fleet.DigestOf(raw)
+		trees[slot{g, treeKey{kind: kind}}] = bundle.Tree{Root: root, Blobs: map[fleet.Digest][]byte{root: raw}}
+	}
+	cluster, _ := v.Cluster()
+	switches := v.SwitchRollouts()
+	for _, g := range v.Groups() {
+		if b, ok := v.ManagedBundle(g); ok {
+			add(g.Name, fleet.ManifestManaged, b.Encode())
+		}
+		// nodes may have kill switches that are newer than the snapshot
+		if r, ok := switches[g.Name]; ok || cluster.Incarnation > 1 {
+			add(g.Name, fleet.ManifestKillSwitch, r.SwitchBundle().Encode())
+		}
+	}
+	return trees
 }

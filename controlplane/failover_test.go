@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -121,5 +122,91 @@ func TestFailover_LeaderRestartIsLossless(t *testing.T) {
 		c.members = append(c.members[:lead], c.members[lead+1:]...)
 		restarted := c.run(old)
 		c.await("the restarted member is ready", func() bool { return strings.Contains(readyz(t, restarted), `"ready":true`) })
+	}
+}
+
+// Clients retry requests with an unknown outcome while the leader stops. Every change must be applied exactly once.
+func TestFailover_RetriesAreIdempotent(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	tenant(t, c.client(), "red")
+	lead := c.leader()
+	const writers, each = 8, 25
+	var wg sync.WaitGroup
+	started, failed := make(chan struct{}, writers*each), make(chan error, writers*each)
+	for w := range writers {
+		cl := c.client()
+		wg.Go(func() {
+			for i := range each {
+				spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i)}
+				// The rule has no ID, so a duplicated request would create a second rule.
+				if _, err := client.Post[fleet.Rule](t.Context(), cl, "/v1/tenants/red/rules", client.RuleCreate{Spec: spec}); err != nil {
+					failed <- err
+				}
+				started <- struct{}{}
+			}
+		})
+	}
+	for range writers * each / 4 {
+		<-started
+	}
+	c.members[lead].stop(t)
+	wg.Wait()
+	close(failed)
+	for err := range failed {
+		t.Errorf("request failed: %v", err)
+	}
+	c.members = append(c.members[:lead], c.members[lead+1:]...)
+	rules, err := client.All[fleet.Rule](t.Context(), c.client(), "/v1/tenants/red/rules", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	times := map[string]int{}
+	for _, r := range rules {
+		times[r.Spec.Comment]++
+	}
+	for w := range writers {
+		for i := range each {
+			if n := times[fmt.Sprintf("%d-%d", w, i)]; n != 1 {
+				t.Errorf("rule %d-%d was created %d times, want 1", w, i, n)
+			}
+		}
+	}
+}
+
+func TestStaleRead_AgeGrowsWithoutQuorum(t *testing.T) {
+	c := start(t, 3)
+	c.addTenant("acme")
+	leader := c.leader()
+	var age client.Freshness
+	cl := c.must(client.New(client.Options{
+		Addrs: []string{c.members[leader].config.APIListen}, CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second,
+		Reads: client.ReadOptions{Stale: true, OnFreshness: func(f client.Freshness) { age = f }},
+	}))
+	read := func() (client.Freshness, error) {
+		err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", nil, nil, nil)
+		return age, err
+	}
+	if f, err := read(); err != nil || !f.HasAge || f.Age != 0 || f.Index == 0 || f.Incarnation != 1 {
+		t.Fatalf("read on the leader: %+v, %v", f, err)
+	}
+	for i, m := range c.members {
+		if i != leader {
+			m.stop(t)
+		}
+	}
+	var first client.Freshness
+	c.await("the read has a nonzero age", func() bool {
+		f, err := read()
+		first = f
+		return err == nil && f.HasAge && f.Age > 0
+	})
+	c.await("the age grows", func() bool {
+		f, err := read()
+		return err == nil && f.HasAge && f.Age > first.Age+200*time.Millisecond && f.Index >= first.Index
+	})
+	err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", map[string][]string{"max_age": {"100ms"}}, nil, nil)
+	if !errors.Is(err, fleet.ErrUnavailable) || fleet.AsError(err).Field != "query.max_age" {
+		t.Errorf("read with max_age = %v, want ErrUnavailable", err)
 	}
 }

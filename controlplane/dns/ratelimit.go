@@ -2,6 +2,7 @@ package dns
 
 import (
 	"hash/maphash"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -94,4 +95,39 @@ func prefix(a netip.Addr) netip.Prefix {
 	}
 	p, _ := a.Prefix(bits) // only fails for the zero address, for which the zero prefix is a valid key
 	return p
+}
+
+// boundedListener immediately closes connections over its limit. Each connection costs a goroutine, and resolvers
+// retry.
+type boundedListener struct {
+	net.Listener
+	slots chan struct{}
+}
+
+// Accept returns the next connection within the limit.
+func (l *boundedListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case l.slots <- struct{}{}:
+			return &boundedConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
+		default:
+			_ = c.Close() // over the limit
+		}
+	}
+}
+
+// boundedConn releases its slot on Close.
+type boundedConn struct {
+	net.Conn
+	release func()
+}
+
+// Close closes the connection.
+func (c *boundedConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
 }

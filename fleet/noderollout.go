@@ -413,7 +413,7 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 	for _, t := range c.NodeUpdates {
 		i, ok := index[t.Node]
 		if !ok || !r.NodeUpdates[i].State.CanTransitionTo(t.State) {
-			return r, nil, NewError(ErrConflict, "turn", "node %s cannot become %s in rollout %s", t.Node, t.State, r.ID)
+			return r, nil, NewError(ErrConflict, "node_updates", "node %s cannot become %s in rollout %s", t.Node, t.State, r.ID)
 		}
 		old := r.NodeUpdates[i]
 		t.Assignment = old.Assignment

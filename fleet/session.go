@@ -237,7 +237,7 @@ func (r Report) Validate() error {
 
 func (r Report) validateRejected() error {
 	if len(r.Rejected) > MaxRejectedBundles {
-		return NewError(ErrTooLarge, "refused", "%d rejected bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
+		return NewError(ErrTooLarge, "rejected", "%d rejected bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
 	}
 	for _, b := range r.Rejected {
 		if err := errors.Join(ValidateID("tenant", b.Tenant), b.Kind.Validate(), b.Digest.Validate()); err != nil {

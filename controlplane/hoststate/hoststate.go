@@ -39,7 +39,7 @@ type Plan struct {
 	Wake time.Time
 }
 
-// isDue reports whether when has been reached. If not, it moves Wake forward to when at the latest.
+// isDue reports whether the time when has been reached. If not, it ensures that Wake is no later than that.
 func (p *Plan) isDue(when, now time.Time) (due bool) {
 	if !when.After(now) {
 		return true

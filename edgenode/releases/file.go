@@ -41,7 +41,7 @@ func verifyFile(path string, c fleet.Content) error {
 		return err
 	}
 	if n != c.Size || hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
-		return fleet.NewError(fleet.ErrCorrupt, "program", "%s does not match the released binary", filepath.Base(path))
+		return fleet.NewError(fleet.ErrCorrupt, "binary", "%s does not match the released binary", filepath.Base(path))
 	}
 	return nil
 }

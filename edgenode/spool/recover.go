@@ -117,7 +117,7 @@ func (s *Spool) adopt(ctx context.Context) error {
 			err = errors.Join(err, j.remove())
 		}
 		s.metrics.dropN(ctx, DropCorrupt, corrupt)
-		s.log().InfoContext(ctx, "adopted the spool of an earlier worker", "boot", j.boot, "events", left, "damaged", corrupt)
+		s.log().InfoContext(ctx, "adopted the spool of an earlier worker", "boot", j.boot, "events", left, "corrupt", corrupt)
 		s.wakeSender()
 	}
 	return err

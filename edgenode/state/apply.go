@@ -34,7 +34,7 @@ func (s *Store) Apply(ctx context.Context, set fleet.ManifestSet, fetch Fetch) [
 	s.applyCount++
 	log := s.options.Telemetry.Logger
 	if len(set.Manifests) > maxManifests {
-		log.WarnContext(ctx, "manifest set is too large", "heads", len(set.Manifests))
+		log.WarnContext(ctx, "manifest set is too large", "manifests", len(set.Manifests))
 		return nil
 	}
 	s.adoptIncarnation(ctx, set.Incarnation)

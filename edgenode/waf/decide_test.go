@@ -142,7 +142,7 @@ func TestInspect_FailPolicy(t *testing.T) {
 		}
 		metrics := httptest.NewRecorder()
 		telemetry.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", http.NoBody))
-		for outcome, n := range map[string]string{"passed": "2", "refused": "1"} {
+		for outcome, n := range map[string]string{"passed": "2", "rejected": "1"} {
 			if want := `edgefleet_waf_fail_policy_total{cause="` + string(cause) + `",outcome="` + outcome + `",tenant="policy"} ` + n; !strings.Contains(metrics.Body.String(), want) {
 				t.Errorf("metrics lack %s", want)
 			}

@@ -200,7 +200,7 @@ func (e *Engine) decide(ctx context.Context, in Input, d *Decision, patched bool
 			if cause != v.Cause {
 				continue
 			}
-			outcome = "refused"
+			outcome = "rejected"
 		}
 		e.failPolicy.Add(ctx, 1, metric.WithAttributes(
 			attribute.String("cause", string(cause)), attribute.String("outcome", outcome), attribute.String("tenant", string(in.Tenant))))

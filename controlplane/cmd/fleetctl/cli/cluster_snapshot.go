@@ -22,8 +22,7 @@ import (
 )
 
 func (a *app) clusterSnapshot() *cobra.Command {
-	return commandGroup("snapshot", "Save, inspect and restore control plane snapshots", "A snapshot is a file with the complete control plane state. Its private keys are encrypted, so a "+
-		"restore\n"+
+	return commandGroup("snapshot", "Save, inspect and restore control plane snapshots", "A snapshot is a file with the complete control plane state. Its private keys are encrypted, so a restore\n"+
 		"requires the key-encryption key.",
 		a.snapshotSave(), a.snapshotInspect(), a.snapshotRestore())
 }
@@ -241,8 +240,7 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {
-	return commandGroup("incarnation", "Manage cluster incarnations", "Each restore starts a new incarnation. Nodes order manifests by incarnation and generation, and "+
-		"accept a\n"+
+	return commandGroup("incarnation", "Manage cluster incarnations", "Each restore starts a new incarnation. Nodes order manifests by incarnation and generation, and accept a\n"+
 		"new incarnation only with a statement signed by the recovery key.",
 		a.incarnationList(), a.incarnationStart())
 }

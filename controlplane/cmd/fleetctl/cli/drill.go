@@ -17,8 +17,7 @@ import (
 )
 
 const drillLong = "A drill rehearses a disaster on the running fleet and measures recovery. RTO is the longest gap between\n" +
-	"acknowledged writes after the failure, or the duration of the restore. RPO is the acknowledged data " +
-	"lost.\n\n" +
+	"acknowledged writes after the failure, or the duration of the restore. RPO is the acknowledged data lost.\n\n" +
 	"  leader-loss   Kill the leader with SIGKILL. Members need 'drills: true' and a service manager that\n" +
 	"                restarts them.\n" +
 	"  region-loss   Kill all members in --region, or those in --members, at the same time.\n" +

@@ -111,8 +111,7 @@ func (a *app) showAdded(h client.HostView) error {
 	}
 	return a.printLine("\n"+
 		"Next steps:\n"+
-		"  1. Create the certificate record. A certificate is issued within a minute. Keep the record for "+
-		"renewals.\n"+
+		"  1. Create the certificate record. A certificate is issued within a minute. Keep the record for renewals.\n"+
 		"  2. Wait for the certificate:   fleetctl host show %[1]s\n"+
 		"  3. Create the traffic record to route clients to the edge. At a zone apex, where a CNAME is not\n"+
 		"     allowed, use your DNS provider's ALIAS, ANAME or CNAME flattening.\n"+

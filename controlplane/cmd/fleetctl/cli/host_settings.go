@@ -15,8 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const hostSetLong = "Update a host. --origin and --region replace the current lists, and --region '' selects all " +
-	"regions. Use\n" +
+const hostSetLong = "Update a host. --origin and --region replace the current lists, and --region '' selects all regions. Use\n" +
 	"'fleetctl origin add' or 'remove' to change a single origin. Omitted settings are unchanged.\n\n" +
 	"With --client-auth, the edge verifies client certificates against --client-ca and forwards them in the\n" +
 	"Client-Cert header (RFC 9440). The header is removed from all other requests.\n\n" +

@@ -16,8 +16,7 @@ import (
 
 const integrationLong = "Send attack events to webhooks, a SIEM, an OpenTelemetry collector, or chat and paging services.\n\n" +
 	"Events are masked and delivered at least once, in order per node. Duplicates have the same event_id.\n" +
-	"Failed deliveries are retried with a backoff of up to 15 minutes. After a day of failures or an " +
-	"HTTP 410\n" +
+	"Failed deliveries are retried with a backoff of up to 15 minutes. After a day of failures or an HTTP 410\n" +
 	"response, delivery stops until you run 'fleetctl integration enable'."
 
 func (a *app) integrationCommand() *cobra.Command {
@@ -38,8 +37,7 @@ func (a *app) integrationAdd() *cobra.Command {
 			"  https://…                     webhook, signed per the Standard Webhooks specification\n" +
 			"  syslog+tls://HOST:6514        syslog (RFC 5424) over TLS; syslog+tcp://HOST:601 for plain TCP\n" +
 			"  otlp+https://COLLECTOR:4318   OpenTelemetry logs over HTTP\n" +
-			"  slack://…, discord://…        chat or pager, as a shoutrrr URL; also mattermost, rocketchat, " +
-			"ntfy,\n" +
+			"  slack://…, discord://…        chat or pager, as a shoutrrr URL; also mattermost, rocketchat, ntfy,\n" +
 			"                                pagerduty and pushover\n\n" +
 			"A webhook's signing secret is shown only once, on standard output. The URL and headers are stored\n" +
 			"encrypted and never shown. Use --url-file if the URL contains a secret.",

@@ -25,8 +25,7 @@ const iplistLong = "Each tenant has three IP lists:\n\n" +
 	"  deny    block in every mode except off\n" +
 	"  gray    block malicious requests in safe_blocking mode as well\n\n" +
 	"A target is an address (203.0.113.7), a range (2001:db8::/32), a country (country:DE), an autonomous\n" +
-	"system (asn:64500) or 'datacenter' (all hosting providers). The last three require geolocation " +
-	"databases\n" +
+	"system (asn:64500) or 'datacenter' (all hosting providers). The last three require geolocation databases\n" +
 	"on the nodes (geo_files). If a client is on several lists, the precedence is allow, deny, gray.\n\n" +
 	"Import large lists as feeds of up to 1,000,000 ranges. Feed updates are incremental."
 

@@ -21,16 +21,14 @@ func (a *app) ruleCommand() *cobra.Command {
 
 const ruleAddLong = "Add a rule of one of these kinds:\n\n" +
 	"  regex                 detect an RE2 pattern; experimental rules report but never block\n" +
-	"  vpatch                block attack types or all matching requests, even in monitoring and " +
-	"safe_blocking\n" +
+	"  vpatch                block attack types or all matching requests, even in monitoring and safe_blocking\n" +
 	"  disable_attack_type   ignore attack types to fix a false positive\n" +
 	"  disable_rule          ignore managed rules or detectors by ID\n" +
 	"  mode                  set the mode of the tenant (no conditions) or of a location (with conditions)\n" +
 	"  sensitive_data        mask a point or a pattern\n" +
 	"  set_response_header   set a response header\n" +
 	"  rate_limit            limit requests per client or per value (see 'fleetctl ratelimit add')\n" +
-	"  block_page            set the HTML or JSON block page; supports {{request_id}}, {{host}}, " +
-	"{{client_address}}\n\n" +
+	"  block_page            set the HTML or JSON block page; supports {{request_id}}, {{host}}, {{client_address}}\n\n" +
 	"Define the rule with flags or in a YAML or JSON file:\n\n" +
 	"  kind: regex\n" +
 	"  attack_type: sqli\n" +

@@ -205,8 +205,7 @@ func (a *app) showImported(r client.RuleImportResult) error {
 func (a *app) modeTenant() *cobra.Command {
 	return &cobra.Command{
 		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the tenant's default mode", Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
-		Long: "Set the default mode for the tenant's hosts in mode inherit. It is stored as a rule of kind mode " +
-			"without\n" +
+		Long: "Set the default mode for the tenant's hosts in mode inherit. It is stored as a rule of kind mode without\n" +
 			"conditions. More specific mode rules take precedence.",
 		Example: "  fleetctl mode tenant block\n  fleetctl mode set shop.example.com inherit",
 		RunE: func(cmd *cobra.Command, args []string) error {

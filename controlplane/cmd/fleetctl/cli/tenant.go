@@ -336,8 +336,7 @@ func (a *app) tenantUpdatePolicy() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "update-policy", Short: "Show or set a customer's update policy", Args: exactArgs(),
 		Long: "Show or set when rollouts may update a customer's dedicated node group. Omitted settings are unchanged.\n\n" +
-			"If the vendor's policy differs, the more restrictive setting applies. Emergency rollouts ignore the " +
-			"ring\n" +
+			"If the vendor's policy differs, the more restrictive setting applies. Emergency rollouts ignore the ring\n" +
 			"and windows, but not a hold.",
 		Example: "  fleetctl tenant update-policy --ring 2 --window 'sat,sun 02:00-05:00'\n  fleetctl tenant update-policy --hold 720h --pin 1.4.2\n  fleetctl tenant update-policy --hold 0 --window always",
 	}

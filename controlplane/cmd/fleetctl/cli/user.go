@@ -189,8 +189,7 @@ func (a *app) userDisable() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "disable NAME", Short: "Disable a user and invalidate their tokens", Args: exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeUsers),
-		Long: "Disable a user, invalidating their tokens and closing their open streams. The command returns once " +
-			"every\n" +
+		Long: "Disable a user, invalidating their tokens and closing their open streams. The command returns once every\n" +
 			"reachable member rejects the tokens, and lists the members that did not confirm.",
 		Example: "  fleetctl user disable alice --reason 'left the company'",
 	}

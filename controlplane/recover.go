@@ -71,7 +71,7 @@ func (opts RecoverOptions) buildCommand(s *state.Store, cmd command.IncarnationS
 		if err != nil {
 			return nil, err
 		}
-		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, HeadKeys: c.ManifestKeys, Time: opts.Now.UTC()}, key); err != nil {
+		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, ManifestKeys: c.ManifestKeys, Time: opts.Now.UTC()}, key); err != nil {
 			return nil, err
 		}
 	}

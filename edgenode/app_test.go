@@ -185,7 +185,7 @@ func (p *fakeControlPlane) startWorker(dir string) *testWorker {
 	https, plain, admin := listen(), listen(), listen()
 	s := config.Config{
 		DataDir: dir, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, ControlPlane: []string{p.Listener.Addr().String()},
-		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, LeaveDNS: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
+		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, DNSDrainDelay: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
 	}
 	ctx, cancel := context.WithCancel(p.t.Context())
 	stopCtx, leave := context.WithCancel(p.t.Context())

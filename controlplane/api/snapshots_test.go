@@ -35,7 +35,7 @@ func (a testClient) save() ([]byte, snapshot.Envelope) {
 
 func (f *fixture) signed(number uint64) fleet.SignedIncarnation {
 	f.t.Helper()
-	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: f.cluster.ID, Number: number, HeadKeys: f.cluster.ManifestKeys}, f.recovery)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: f.cluster.ID, Number: number, ManifestKeys: f.cluster.ManifestKeys}, f.recovery)
 	must(f.t, err)
 	return s
 }

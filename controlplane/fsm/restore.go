@@ -152,7 +152,7 @@ func (p *processor) verifyStatement(s fleet.SignedIncarnation, cluster fleet.Clu
 		return 0, fleet.NewError(fleet.ErrConflict, "incarnation", "the statement is for incarnation %d, but the cluster is already in %d: sign a statement for a later incarnation", i.Number, cluster.Incarnation)
 	}
 	if !slices.ContainsFunc(cluster.ManifestKeys, func(k []byte) bool {
-		return slices.ContainsFunc(i.HeadKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
+		return slices.ContainsFunc(i.ManifestKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
 	}) {
 		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys", "the statement lists none of the cluster's manifest keys, so nodes would reject its manifests: sign "+
 			"a statement for the keys in 'fleetctl cluster status -o json'")

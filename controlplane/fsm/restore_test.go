@@ -35,7 +35,7 @@ func publicOf(k ed25519.PrivateKey) []byte {
 }
 
 func statement(number uint64, change ...func(*manifest.Incarnation)) fleet.SignedIncarnation {
-	i := manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{manifestKey}}
+	i := manifest.Incarnation{Cluster: "c1", Number: number, ManifestKeys: [][]byte{manifestKey}}
 	for _, c := range change {
 		c(&i)
 	}
@@ -231,7 +231,7 @@ func TestClusterRestore_Validation(t *testing.T) {
 		{name: "invalid statement signature", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), wantErr: fleet.ErrDenied},
 		{name: "statement for current incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.IncarnationByOperator}), when: good, wantErr: fleet.ErrConflict, errContains: "already in 2"},
 		{name: "statement with other manifest keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
-			b.Statement = statement(2, func(i *manifest.Incarnation) { i.HeadKeys = [][]byte{publicOf(recoveryKey)} })
+			b.Statement = statement(2, func(i *manifest.Incarnation) { i.ManifestKeys = [][]byte{publicOf(recoveryKey)} })
 		}), wantErr: fleet.ErrConflict, errContains: "none of the cluster's manifest keys"},
 	})
 }

@@ -252,7 +252,7 @@ func (p *Processes) downloadSnapshot(ctx context.Context, from fleet.MemberID) (
 func (p *Processes) restore(ctx context.Context, to fleet.MemberID, content []byte, incarnation uint64, manifestKeys [][]byte) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	signed, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: p.cluster.ID, Number: incarnation, HeadKeys: manifestKeys, Time: time.Now()}, p.recovery)
+	signed, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: p.cluster.ID, Number: incarnation, ManifestKeys: manifestKeys, Time: time.Now()}, p.recovery)
 	if err != nil {
 		return response{}, err
 	}

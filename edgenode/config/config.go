@@ -46,9 +46,9 @@ type Config struct {
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	// DrainTimeout is how long a stopping worker may take to finish requests in flight, 1s to 10m; default 15s.
 	DrainTimeout time.Duration `yaml:"drain_timeout"`
-	// LeaveDNS is how long a stopping node continues to serve after it is withdrawn from DNS, 0s to 10m. Set it to the
+	// DNSDrainDelay is how long a stopping node continues to serve after it is withdrawn from DNS, 0s to 10m. Set it to the
 	// edge zone's TTL plus a few seconds; default 25s.
-	LeaveDNS time.Duration `yaml:"dns_drain_delay"`
+	DNSDrainDelay time.Duration `yaml:"dns_drain_delay"`
 	// WAF configures request inspection.
 	WAF WAF `yaml:"waf"`
 	// Limits restricts the size and concurrency of client requests.
@@ -124,7 +124,7 @@ const AdminOff = "off"
 // initialConfig returns the defaults of fields whose zero value is valid. They must be set before the file is decoded.
 func initialConfig() Config {
 	var s Config
-	setDefault(&s.LeaveDNS, 25*time.Second)
+	setDefault(&s.DNSDrainDelay, 25*time.Second)
 	return s
 }
 
@@ -238,7 +238,7 @@ func (s Config) checkRanges() error {
 		{"poll_interval", s.PollInterval, time.Second, 10 * time.Minute},
 		{"heartbeat_interval", s.HeartbeatInterval, time.Second, time.Minute},
 		{"drain_timeout", s.DrainTimeout, time.Second, 10 * time.Minute},
-		{"dns_drain_delay", s.LeaveDNS, 0, 10 * time.Minute},
+		{"dns_drain_delay", s.DNSDrainDelay, 0, 10 * time.Minute},
 	}
 	for _, d := range durations {
 		if d.value < d.low || d.value > d.high {

@@ -29,9 +29,9 @@ type Journal struct {
 	Crashes []time.Time `json:"crashes,omitempty"`
 	// Tried is the release whose supervisor was started but is not yet marked stable.
 	Tried string `json:"tried,omitempty"`
-	// FirstTry reports that the supervisor of Release has never been stable on this node. If it exits, the release is
+	// FirstAttempt reports that the supervisor of Release has never been stable on this node. If it exits, the release is
 	// rolled back.
-	FirstTry bool `json:"first_attempt,omitempty"`
+	FirstAttempt bool `json:"first_attempt,omitempty"`
 	// Withdrawn lists which of Release and Previous were withdrawn. They are never started again.
 	Withdrawn []string `json:"withdrawn,omitempty"`
 	// Incarnation is the latest incarnation statement, or nil if the incarnation has not changed since enrollment.
@@ -46,7 +46,7 @@ func (j Journal) WithState(state fleet.SupervisorState, reason string, now time.
 		if next == j.Previous {
 			previous = "" // this is a rollback, so the replaced release is not a valid fallback
 		}
-		j.Release, j.Previous, j.Crashes, j.FirstTry = next, previous, nil, next != j.Previous
+		j.Release, j.Previous, j.Crashes, j.FirstAttempt = next, previous, nil, next != j.Previous
 	}
 	return j
 }
@@ -68,7 +68,7 @@ func (j Journal) AfterRecovery(now time.Time) Journal {
 // AfterRestart returns j as of the start of a new supervisor process. A release whose supervisor exited before it was
 // stable is rolled back, so it cannot take down one node after another.
 func (j Journal) AfterRestart(now time.Time) Journal {
-	if j.FirstTry && j.Tried == j.Release && j.Release != "" {
+	if j.FirstAttempt && j.Tried == j.Release && j.Release != "" {
 		j = j.RolledBack("its supervisor or the node stopped within a minute", now)
 		j.Tried = ""
 	}
@@ -96,7 +96,7 @@ func (j Journal) AfterCrash(now time.Time) Journal {
 // RolledBack returns j with the previous release restored.
 func (j Journal) RolledBack(reason string, now time.Time) Journal {
 	reason = fmt.Sprintf("release %s was rolled back: %s", j.Release, reason)
-	j.Release, j.Previous, j.Crashes, j.FirstTry = j.Previous, "", nil, false
+	j.Release, j.Previous, j.Crashes, j.FirstAttempt = j.Previous, "", nil, false
 	if j.State == fleet.SupervisorCommitted || j.State == "" {
 		j = j.WithState(fleet.SupervisorReverted, reason, now)
 	}

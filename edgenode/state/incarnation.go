@@ -54,7 +54,7 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 		return anchor{}, err
 	}
 	a := anchor{number: i.Number, signed: &signed}
-	for _, k := range i.HeadKeys {
+	for _, k := range i.ManifestKeys {
 		a.keys = append(a.keys, ed25519.PublicKey(k))
 	}
 	return a, nil

@@ -50,7 +50,7 @@ func (l *lives) start() edge {
 
 func (l *lives) statement(number uint64, by ed25519.PrivateKey) *fleet.SignedIncarnation {
 	l.t.Helper()
-	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{l.key.Public().(ed25519.PublicKey)}}, by)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: "c1", Number: number, ManifestKeys: [][]byte{l.key.Public().(ed25519.PublicKey)}}, by)
 	if err != nil {
 		l.t.Fatal(err)
 	}

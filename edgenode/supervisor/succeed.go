@@ -120,7 +120,7 @@ func (s reexecState) reexec(d *releases.Disk, args []string) error {
 		err = errors.Join(err, setInheritable(fd, false))
 	}
 	// the new binary never ran
-	err = errors.Join(err, d.Update(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j }))
+	err = errors.Join(err, d.Update(func(j releases.Journal) releases.Journal { j.FirstAttempt = false; return j }))
 	return fmt.Errorf("start supervisor %s: %w", binary, err)
 }
 
@@ -179,7 +179,7 @@ func markStable(ctx context.Context, w *workerManager) {
 	sleepJittered(ctx, stableAfter)
 	w.updateJournal(func(j releases.Journal) releases.Journal {
 		if j.Tried == w.reexecState.Release {
-			j.Tried, j.FirstTry = "", j.FirstTry && j.Release != j.Tried
+			j.Tried, j.FirstAttempt = "", j.FirstAttempt && j.Release != j.Tried
 		}
 		return j
 	})

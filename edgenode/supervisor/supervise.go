@@ -82,7 +82,7 @@ func Run(ctx context.Context, o Options) error {
 	log.InfoContext(ctx, "loaded node identity", "node", string(id.Trust.Node), "group", string(id.Trust.Group), "region", string(id.Trust.Region),
 		"cluster", string(id.Trust.Cluster), "valid_until", id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	w := &workerManager{
-		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.LeaveDNS, drainTimeout: o.Config.DrainTimeout,
+		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.DNSDrainDelay, drainTimeout: o.Config.DrainTimeout,
 		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Replacements, log: log, swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
 		reexecState: inherited, sighup: sighup, hangTimeout: cmp.Or(o.HangTimeout, defaultHangTimeout),
 	}

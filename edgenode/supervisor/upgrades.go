@@ -166,7 +166,7 @@ func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, n
 func (u *updater) incarnation() (number uint64, keys []ed25519.PublicKey) {
 	if s := u.disk.Journal().Incarnation; s != nil {
 		if i, err := manifest.VerifyIncarnation(*s, u.id.Trust.RecoveryKey, u.id.Trust.Cluster); err == nil {
-			for _, k := range i.HeadKeys {
+			for _, k := range i.ManifestKeys {
 				keys = append(keys, ed25519.PublicKey(k))
 			}
 			return i.Number, keys

@@ -14,8 +14,8 @@ import (
 type Incarnation struct {
 	Cluster fleet.ClusterID `json:"cluster"`
 	Number  uint64          `json:"incarnation"`
-	// HeadKeys are the Ed25519 public keys that sign heads of this incarnation.
-	HeadKeys [][]byte `json:"manifest_keys"`
+	// ManifestKeys are the Ed25519 public keys that sign heads of this incarnation.
+	ManifestKeys [][]byte `json:"manifest_keys"`
 	// Time is the signer's clock; for people.
 	Time time.Time `json:"time"`
 }
@@ -35,10 +35,10 @@ func (i Incarnation) Validate() error {
 	if i.Number < 2 {
 		return fleet.Invalid("incarnation", "incarnation %d needs no statement: nodes know the first from enrolment", i.Number)
 	}
-	if len(i.HeadKeys) == 0 || len(i.HeadKeys) > maxHeadKeys {
-		return fleet.Invalid("manifest_keys", "an incarnation has 1 to %d head keys, not %d", maxHeadKeys, len(i.HeadKeys))
+	if len(i.ManifestKeys) == 0 || len(i.ManifestKeys) > maxHeadKeys {
+		return fleet.Invalid("manifest_keys", "an incarnation has 1 to %d head keys, not %d", maxHeadKeys, len(i.ManifestKeys))
 	}
-	for _, k := range i.HeadKeys {
+	for _, k := range i.ManifestKeys {
 		if len(k) != ed25519.PublicKeySize {
 			return fleet.Invalid("manifest_keys", "a head key of %d bytes", len(k))
 		}

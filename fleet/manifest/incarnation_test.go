@@ -16,7 +16,7 @@ import (
 func statement(keys ...ed25519.PublicKey) manifest.Incarnation {
 	i := manifest.Incarnation{Cluster: "c1", Number: 2, Time: time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)}
 	for _, k := range keys {
-		i.HeadKeys = append(i.HeadKeys, k)
+		i.ManifestKeys = append(i.ManifestKeys, k)
 	}
 	return i
 }
@@ -68,8 +68,8 @@ func TestOnlyTheRecoveryKeyBeginsAnIncarnation(t *testing.T) {
 		}
 	}
 	for name, bad := range map[string]manifest.Incarnation{
-		"no head keys": statement(), "the first incarnation": {Cluster: "c1", Number: 1, HeadKeys: [][]byte{headPub}},
-		"a short key": {Cluster: "c1", Number: 2, HeadKeys: [][]byte{headPub[:5]}}, "no cluster": {Number: 2, HeadKeys: [][]byte{headPub}},
+		"no head keys": statement(), "the first incarnation": {Cluster: "c1", Number: 1, ManifestKeys: [][]byte{headPub}},
+		"a short key": {Cluster: "c1", Number: 2, ManifestKeys: [][]byte{headPub[:5]}}, "no cluster": {Number: 2, ManifestKeys: [][]byte{headPub}},
 	} {
 		if _, err := manifest.SignIncarnation(bad, recovery); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)

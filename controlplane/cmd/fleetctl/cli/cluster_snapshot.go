@@ -236,7 +236,7 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 	if err != nil {
 		return fleet.SignedIncarnation{}, err
 	}
-	return manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: number, HeadKeys: c.ManifestKeys, Time: a.Now().UTC()}, key)
+	return manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: number, ManifestKeys: c.ManifestKeys, Time: a.Now().UTC()}, key)
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {

@@ -28,7 +28,7 @@ func load(t *testing.T, text string) (config.Config, error) {
 	return config.Load(path)
 }
 
-func TestMinimalFileGetsDefaults(t *testing.T) {
+func TestLoad_Defaults(t *testing.T) {
 	got, err := load(t, minimal)
 	if err != nil {
 		t.Fatal(err)
@@ -49,24 +49,24 @@ func TestMinimalFileGetsDefaults(t *testing.T) {
 	}
 }
 
-func TestErrorsNameLineAndField(t *testing.T) {
+func TestLoad_ErrorsNameLineAndField(t *testing.T) {
 	tests := []struct{ name, text, want string }{
-		{"an unknown field", minimal + "poll_intervall: 5s\n", `edge.yaml:4: unknown field "poll_intervall"`},
-		{"an unknown nested field", minimal + "waf:\n  paranoja: 2\n", `edge.yaml:5: unknown field "paranoja"`},
-		{"a duplicate field", minimal + "data_dir: /x\n", "edge.yaml:4: "},
-		{"a duration that is none", minimal + "poll_interval: soon\n", "edge.yaml:4: poll_interval: "},
-		{"an address that is none", "data_dir: /x\naddresses: [here]\n", "edge.yaml:2: "},
-		{"a value out of range", minimal + "heartbeat_interval: 1h\n", "edge.yaml:4: heartbeat_interval: 1h0m0s is out of range"},
-		{"a nested value out of range", minimal + "waf:\n  paranoia: 9\n", "edge.yaml:5: waf.paranoia: 9 is not"},
-		{"a buffer smaller than a body", minimal + "waf:\n  buffer_bytes: 1000\n", "edge.yaml:5: waf.buffer_bytes: 1000 bytes is too small"},
-		{"a limit out of range", minimal + "limits:\n  streams: -1\n", "edge.yaml:5: limits.streams: -1 is out of range"},
-		{"a listener that is none", minimal + "https_listen: nine\n", "edge.yaml:4: https_listen: "},
-		{"a relative data directory", strings.Replace(minimal, "/var", "var", 1), "edge.yaml:1: data_dir: "},
-		{"a relative directory of patches", minimal + "patch:\n  dir: here\n", "edge.yaml:5: patch.dir: "},
+		{"unknown field", minimal + "poll_intervall: 5s\n", `edge.yaml:4: unknown field "poll_intervall"`},
+		{"unknown nested field", minimal + "waf:\n  paranoja: 2\n", `edge.yaml:5: unknown field "paranoja"`},
+		{"duplicate field", minimal + "data_dir: /x\n", "edge.yaml:4: "},
+		{"invalid duration", minimal + "poll_interval: soon\n", "edge.yaml:4: poll_interval: "},
+		{"invalid address", "data_dir: /x\naddresses: [here]\n", "edge.yaml:2: "},
+		{"value out of range", minimal + "heartbeat_interval: 1h\n", "edge.yaml:4: heartbeat_interval: 1h0m0s is out of range"},
+		{"nested value out of range", minimal + "waf:\n  paranoia: 9\n", "edge.yaml:5: waf.paranoia: 9 is not"},
+		{"buffer smaller than body", minimal + "waf:\n  buffer_bytes: 1000\n", "edge.yaml:5: waf.buffer_bytes: 1000 bytes is too small"},
+		{"limit out of range", minimal + "limits:\n  streams: -1\n", "edge.yaml:5: limits.streams: -1 is out of range"},
+		{"invalid listen address", minimal + "https_listen: nine\n", "edge.yaml:4: https_listen: "},
+		{"relative data directory", strings.Replace(minimal, "/var", "var", 1), "edge.yaml:1: data_dir: "},
+		{"relative patch directory", minimal + "patch:\n  dir: here\n", "edge.yaml:5: patch.dir: "},
 		{"no members", "data_dir: /x\naddresses: [192.0.2.1]\n", "edge.yaml:1: control_plane: 0 members"},
-		{"a member without a port", minimal + "", ""},
-		{"broken yaml", minimal + "waf: [\n", "edge.yaml:"},
-		{"an empty file", "", "edge.yaml:1: data_dir: "},
+		{"valid", minimal + "", ""},
+		{"malformed YAML", minimal + "waf: [\n", "edge.yaml:"},
+		{"empty file", "", "edge.yaml:1: data_dir: "},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -84,7 +84,7 @@ func TestErrorsNameLineAndField(t *testing.T) {
 	}
 }
 
-func TestAMissingFileIsSaid(t *testing.T) {
+func TestLoad_MissingFile(t *testing.T) {
 	if _, err := config.Load(filepath.Join(t.TempDir(), "none.yaml")); err == nil || !strings.Contains(err.Error(), "none.yaml") {
 		t.Errorf("got %v", err)
 	}
@@ -100,7 +100,7 @@ func FuzzLoad(f *testing.F) {
 			t.Fatal(err)
 		}
 		if _, err := config.Load(path); err != nil && strings.Contains(err.Error(), "\n") {
-			t.Errorf("an error of several lines: %q", err)
+			t.Errorf("multi-line error: %q", err)
 		}
 	})
 }

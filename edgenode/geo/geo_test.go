@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
 
-// The types of the format (maxmind.github.io/MaxMind-DB).
+// MMDB data types (maxmind.github.io/MaxMind-DB).
 const (
 	typeString = 2
 	typeUint16 = 5
@@ -31,7 +31,8 @@ func control(kind, size int) []byte {
 	return []byte{byte(kind<<5 | size)}
 }
 
-// encode writes maps as pairs of a key and a value; texts are shorter than 29 bytes.
+// encode encodes v in MMDB format. A []any is a map of alternating keys and values. Strings must be shorter than 29
+// bytes.
 func encode(v any) []byte {
 	switch v := v.(type) {
 	case string:
@@ -53,14 +54,15 @@ func encode(v any) []byte {
 		}
 		return b
 	}
-	panic("no such type")
+	panic("unsupported type")
 }
 
-// database writes a file in which the upper half of all IPv4 addresses has a record, and the lower none.
+// database writes a database that has record for the upper half of the IPv4 space and nothing for the lower half.
 func database(t *testing.T, record []any) string {
 	t.Helper()
 	const nodes = 1
-	tree := []byte{0, 0, nodes, 0, 0, nodes + 16} // a record of nodes is nothing; behind it is the data
+	// a record equal to the node count means no data; larger values point into the data section
+	tree := []byte{0, 0, nodes, 0, 0, nodes + 16}
 	b := append(append(tree, make([]byte, 16)...), encode(record)...)
 	b = append(append(b, "\xab\xcd\xefMaxMind.com"...), encode([]any{
 		"binary_format_major_version", uint16(2), "binary_format_minor_version", uint16(0), "build_epoch", uint64(1), "database_type", "Test",
@@ -77,7 +79,7 @@ func database(t *testing.T, record []any) string {
 	return file
 }
 
-func TestDatabasesTogetherSayWhereAnAddressIs(t *testing.T) {
+func TestPlace_MergesDatabases(t *testing.T) {
 	d, err := geo.Open([]string{
 		database(t, []any{"country", []any{"iso_code", "DE"}}),
 		database(t, []any{"autonomous_system_number", uint32(64500)}),
@@ -90,15 +92,15 @@ func TestDatabasesTogetherSayWhereAnAddressIs(t *testing.T) {
 	for a, want := range map[string]iplist.Place{
 		"203.0.113.7": {Country: "DE", ASN: 64500, Datacenter: true},
 		"10.0.0.1":    {},
-		"2001:db8::1": {}, // these databases know IPv4 only
+		"2001:db8::1": {}, // these databases are IPv4-only
 	} {
 		if got := d.Place(netip.MustParseAddr(a)); got != want {
-			t.Errorf("%s is at %+v, want %+v", a, got, want)
+			t.Errorf("Place(%s) = %+v, want %+v", a, got, want)
 		}
 	}
 }
 
-func TestAFileThatIsNoDatabaseIsNamed(t *testing.T) {
+func TestOpen_InvalidFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "x.mmdb")
 	if err := os.WriteFile(file, []byte("no database"), 0o600); err != nil {
 		t.Fatal(err)

@@ -14,53 +14,53 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// host is a directory of releases whose power may fail at any time.
-type host struct {
+// testNode is a release store that can be reopened to simulate a power failure.
+type testNode struct {
 	t    *testing.T
 	dir  string
 	disk *releases.Disk
 }
 
-func newHost(t *testing.T) *host {
-	h := &host{t: t, dir: filepath.Join(t.TempDir(), "releases")}
+func newTestNode(t *testing.T) *testNode {
+	h := &testNode{t: t, dir: filepath.Join(t.TempDir(), "releases")}
 	h.boot()
 	return h
 }
 
-// boot begins with what is on the disk.
-func (h *host) boot() { h.disk = releases.Open(h.dir, slog.New(slog.DiscardHandler)) }
+// boot reopens the store from disk.
+func (h *testNode) boot() { h.disk = releases.Open(h.dir, slog.New(slog.DiscardHandler)) }
 
-// step writes the next entry of the journal.
-func (h *host) step(next func(releases.Journal) releases.Journal) {
+// update applies and persists a journal update.
+func (h *testNode) update(next func(releases.Journal) releases.Journal) {
 	h.t.Helper()
 	if err := h.disk.Update(next); err != nil {
 		h.t.Fatal(err)
 	}
 }
 
-func (h *host) moves(state fleet.SupervisorState) {
+func (h *testNode) setState(state fleet.SupervisorState) {
 	h.t.Helper()
-	h.step(func(j releases.Journal) releases.Journal { return j.WithState(state, "", time.Now()) })
+	h.update(func(j releases.Journal) releases.Journal { return j.WithState(state, "", time.Now()) })
 }
 
-// assigned accepts an assignment.
-func (h *host) assigned(version string) {
+// assign records an assignment.
+func (h *testNode) assign(version string) {
 	h.t.Helper()
-	h.step(func(j releases.Journal) releases.Journal {
+	h.update(func(j releases.Journal) releases.Journal {
 		j.Assignment.Release = version
 		return j.WithState(fleet.SupervisorStaging, "", time.Now())
 	})
 }
 
-func programs(version string) (p fleet.Binaries, text string) {
+func binaries(version string) (p fleet.Binaries, text string) {
 	text = "program of " + version
 	return fleet.Binaries{Worker: fleet.Content{Digest: fleet.DigestOf([]byte(text)), Size: int64(len(text))}}, text
 }
 
-// fetched puts a release on the disk.
-func (h *host) fetched(version string) {
+// download adds a release to the store.
+func (h *testNode) download(version string) {
 	h.t.Helper()
-	p, text := programs(version)
+	p, text := binaries(version)
 	if err := os.WriteFile(h.disk.PartPath(p.Worker), []byte(text), 0o600); err != nil {
 		h.t.Fatal(err)
 	}
@@ -68,23 +68,23 @@ func (h *host) fetched(version string) {
 		h.t.Fatal(err)
 	}
 	if !h.disk.Has(version, p) {
-		h.t.Fatalf("%s is not there", version)
+		h.t.Fatalf("Has(%s) = false", version)
 	}
 }
 
-// takes has the host run and keep a release.
-func (h *host) takes(version string) {
+// commit takes a release through all states to committed.
+func (h *testNode) commit(version string) {
 	h.t.Helper()
-	h.assigned(version)
-	h.fetched(version)
-	h.moves(fleet.SupervisorSwitching)
-	h.moves(fleet.SupervisorProbation)
-	h.moves(fleet.SupervisorCommitted)
+	h.assign(version)
+	h.download(version)
+	h.setState(fleet.SupervisorSwitching)
+	h.setState(fleet.SupervisorProbation)
+	h.setState(fleet.SupervisorCommitted)
 	h.disk.Sweep()
 }
 
-// has lists what is on the disk but for the journal.
-func (h *host) has() string {
+// files lists the store's directory, except for the journal.
+func (h *testNode) files() string {
 	h.t.Helper()
 	entries, err := os.ReadDir(h.dir)
 	if err != nil {
@@ -99,97 +99,97 @@ func (h *host) has() string {
 	return strings.Join(names, " ")
 }
 
-func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
-	p, text := programs("1.2.0")
+func TestOpen_RecoversAtEveryStep(t *testing.T) {
+	p, text := binaries("1.2.0")
 	part := ".part-" + p.Worker.Digest.Hex()
 	steps := []struct {
 		name string
-		do   func(h *host)
-		// runs, before and state are what the host has after the cut, disk is what its directory has.
-		runs, before string
-		state        fleet.SupervisorState
-		disk         string
+		do   func(h *testNode)
+		// The expected journal and directory contents after the power failure.
+		release, previous string
+		state             fleet.SupervisorState
+		disk              string
 	}{
-		{"before it", func(*host) {}, "1.1.0", "1.0.0", fleet.SupervisorCommitted, "1.0.0 1.1.0"},
-		{"assigned", func(h *host) { h.assigned("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0"},
-		{"half fetched", func(h *host) {
+		{"before assignment", func(*testNode) {}, "1.1.0", "1.0.0", fleet.SupervisorCommitted, "1.0.0 1.1.0"},
+		{"assigned", func(h *testNode) { h.assign("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0"},
+		{"partly fetched", func(h *testNode) {
 			if err := os.WriteFile(h.disk.PartPath(p.Worker), []byte(text[:5]), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}, "1.1.0", "1.0.0", fleet.SupervisorStaging, part + " 1.0.0 1.1.0"},
-		{"fetched", func(h *host) { h.fetched("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0 1.2.0"},
-		{"staged", func(h *host) { h.moves(fleet.SupervisorStaged) }, "1.1.0", "1.0.0", fleet.SupervisorStaged, "1.0.0 1.1.0 1.2.0"},
-		{"switching", func(h *host) { h.moves(fleet.SupervisorSwitching) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
-		{"on probation", func(h *host) { h.moves(fleet.SupervisorProbation) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
-		{"committed", func(h *host) { h.moves(fleet.SupervisorCommitted) }, "1.2.0", "1.1.0", fleet.SupervisorCommitted, "1.1.0 1.2.0"},
+		{"fetched", func(h *testNode) { h.download("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0 1.2.0"},
+		{"staged", func(h *testNode) { h.setState(fleet.SupervisorStaged) }, "1.1.0", "1.0.0", fleet.SupervisorStaged, "1.0.0 1.1.0 1.2.0"},
+		{"switching", func(h *testNode) { h.setState(fleet.SupervisorSwitching) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
+		{"on probation", func(h *testNode) { h.setState(fleet.SupervisorProbation) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
+		{"committed", func(h *testNode) { h.setState(fleet.SupervisorCommitted) }, "1.2.0", "1.1.0", fleet.SupervisorCommitted, "1.1.0 1.2.0"},
 	}
 	for last, cut := range steps {
 		t.Run(cut.name, func(t *testing.T) {
-			h := newHost(t)
-			h.takes("1.0.0")
-			h.takes("1.1.0")
+			h := newTestNode(t)
+			h.commit("1.0.0")
+			h.commit("1.1.0")
 			for _, s := range steps[:last+1] {
 				s.do(h)
 			}
 			h.boot()
 			j := h.disk.Journal()
-			if got, want := []string{j.Release, j.Previous, string(j.State)}, []string{cut.runs, cut.before, string(cut.state)}; !cmp.Equal(got, want) {
-				t.Errorf("after the cut: %v, want %v", got, want)
+			if got, want := []string{j.Release, j.Previous, string(j.State)}, []string{cut.release, cut.previous, string(cut.state)}; !cmp.Equal(got, want) {
+				t.Errorf("after restart: %v, want %v", got, want)
 			}
 			if _, err := h.disk.Binary(j.Release, releases.Worker); err != nil {
 				t.Error(err)
 			}
-			if got := h.has(); got != cut.disk {
-				t.Errorf("the disk has %q, want %q", got, cut.disk)
+			if got := h.files(); got != cut.disk {
+				t.Errorf("files = %q, want %q", got, cut.disk)
 			}
 			if (j.State == fleet.SupervisorReverted) != (j.Reason != "") {
-				t.Errorf("state %s for the reason %q", j.State, j.Reason)
+				t.Errorf("state %s with reason %q", j.State, j.Reason)
 			}
 		})
 	}
 }
 
-func TestThreeCrashesWithinAWindowBringTheReleaseBeforeBack(t *testing.T) {
+func TestJournal_CrashLoopRollsBack(t *testing.T) {
 	start := time.Now()
-	crash := func(h *host, at time.Duration) {
-		h.step(func(j releases.Journal) releases.Journal { return j.AfterCrash(start.Add(at)) })
+	crash := func(h *testNode, at time.Duration) {
+		h.update(func(j releases.Journal) releases.Journal { return j.AfterCrash(start.Add(at)) })
 		h.boot()
 	}
-	h := newHost(t)
-	h.takes("1.0.0")
-	h.takes("1.1.0")
-	for _, at := range []time.Duration{0, time.Minute, 11 * time.Minute} { // never three in ten minutes
+	h := newTestNode(t)
+	h.commit("1.0.0")
+	h.commit("1.1.0")
+	for _, at := range []time.Duration{0, time.Minute, 11 * time.Minute} { // never three within ten minutes
 		crash(h, at)
 	}
 	if j := h.disk.Journal(); j.Release != "1.1.0" {
-		t.Fatalf("%s runs after crashes that are far apart", j.Release)
+		t.Fatalf("release = %s after widely spaced crashes, want 1.1.0", j.Release)
 	}
 	crash(h, 12*time.Minute)
 	crash(h, 13*time.Minute)
 	if j := h.disk.Journal(); j.Release != "1.0.0" || j.State != fleet.SupervisorReverted || !strings.Contains(j.Reason, "1.1.0") {
 		t.Fatalf("after the third crash: %+v", j)
 	}
-	for range 4 { // the installed program has nothing before it
+	for range 4 { // the installed binary is the final fallback
 		crash(h, 14*time.Minute)
 	}
-	if j := h.disk.Journal(); j.Release != "" || h.has() != "" {
-		t.Errorf("%q runs, the disk has %q", j.Release, h.has())
+	if j := h.disk.Journal(); j.Release != "" || h.files() != "" {
+		t.Errorf("release = %q, files = %q, want both empty", j.Release, h.files())
 	}
 }
 
-func TestAReleaseThatTheFleetWentBackFromIsNotGood(t *testing.T) {
-	h := newHost(t)
-	h.takes("1.0.0")
-	h.takes("1.1.0")
-	h.takes("1.0.0")
+func TestJournal_RollbackClearsPrevious(t *testing.T) {
+	h := newTestNode(t)
+	h.commit("1.0.0")
+	h.commit("1.1.0")
+	h.commit("1.0.0")
 	if j := h.disk.Journal(); j.Release != "1.0.0" || j.Previous != "" {
-		t.Errorf("%q runs, %q is kept for bad days", j.Release, j.Previous)
+		t.Errorf("release = %q, previous = %q, want 1.0.0 and no previous release", j.Release, j.Previous)
 	}
 }
 
-func TestADamagedProgramDoesNotRun(t *testing.T) {
-	h := newHost(t)
-	h.takes("1.0.0")
+func TestBinary_RejectsCorruptFile(t *testing.T) {
+	h := newTestNode(t)
+	h.commit("1.0.0")
 	path, err := h.disk.Binary("1.0.0", releases.Worker)
 	if err != nil {
 		t.Fatal(err)
@@ -198,18 +198,18 @@ func TestADamagedProgramDoesNotRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	if path, err := h.disk.Binary("1.0.0", releases.Worker); err == nil {
-		t.Errorf("%s may run", path)
+		t.Errorf("corrupt binary %s was accepted", path)
 	}
 }
 
-func TestADamagedJournalIsNoReasonNotToServe(t *testing.T) {
-	h := newHost(t)
-	h.takes("1.0.0")
+func TestOpen_CorruptJournal(t *testing.T) {
+	h := newTestNode(t)
+	h.commit("1.0.0")
 	if err := os.WriteFile(filepath.Join(h.dir, "journal.json"), []byte(`{"release":`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	h.boot()
 	if j := h.disk.Journal(); j.Release != "" {
-		t.Errorf("%s runs", j.Release)
+		t.Errorf("release = %s, want the installed binary", j.Release)
 	}
 }

@@ -23,13 +23,13 @@ const (
 	cluster fleet.ClusterID = "c1"
 )
 
-// fakeBus is a bus without a network, for time that is not real.
+// fakeBus is an in-memory Bus for use with synctest.
 type fakeBus struct {
 	mu       sync.Mutex
 	handlers session.Handlers
 	ready    chan struct{}
-	away     bool
-	answer   fleet.ManifestSet
+	down     bool
+	response fleet.ManifestSet
 	polls    []time.Time
 	beats    []fleet.Report
 	servers  []string
@@ -53,21 +53,21 @@ func (b *fakeBus) Request(_ context.Context, subject string, body []byte) (sessi
 		return session.Reply{}, errors.New("unexpected subject " + subject)
 	}
 	b.polls = append(b.polls, time.Now())
-	if b.away {
+	if b.down {
 		return session.Reply{}, errors.New("away")
 	}
 	var r fleet.Report
 	if err := fleet.DecodeStrict(body, &r); err != nil || r.Node != node {
 		return session.Reply{}, errors.New("not a report")
 	}
-	data, err := json.Marshal(b.answer)
+	data, err := json.Marshal(b.response)
 	return session.Reply{Data: data}, err
 }
 
 func (b *fakeBus) Publish(subject string, body []byte) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.away {
+	if b.down {
 		return errors.New("away")
 	}
 	var r fleet.Report
@@ -80,23 +80,23 @@ func (b *fakeBus) Publish(subject string, body []byte) error {
 
 func (b *fakeBus) PublishEvent(context.Context, string, string, []byte) error { return nil }
 
-func (b *fakeBus) seen() (polls []time.Time, beats []fleet.Report) {
+func (b *fakeBus) recorded() (polls []time.Time, beats []fleet.Report) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.polls, b.beats
 }
 
-// fakeStore answers heads as told.
+// fakeStore is a Store with scripted results.
 type fakeStore struct {
-	// busy is how long a head takes.
+	// busy is how long Apply takes.
 	busy time.Duration
 
 	mu      sync.Mutex
 	pending bool
-	// next, if set, is the one report after a head.
+	// next, if set, is the only report after Apply.
 	next    *fleet.ManifestReport
 	applied int
-	// sizes are how many heads the sets had that were offered.
+	// sizes records the number of manifests in each applied set.
 	sizes   []int
 	reports []fleet.ManifestReport
 }
@@ -123,7 +123,7 @@ func (s *fakeStore) Reports() []fleet.ManifestReport {
 	return s.reports
 }
 
-// inBubble runs a session on a fake bus in a bubble of false time.
+// inBubble runs a session on a fake bus in a synctest bubble.
 func inBubble(t *testing.T, change func(*session.Options), test func(t *testing.T, s *session.Session, b *fakeBus, st *fakeStore)) {
 	t.Helper()
 	dir := t.TempDir()
@@ -150,10 +150,10 @@ func inBubble(t *testing.T, change func(*session.Options), test func(t *testing.
 	})
 }
 
-func TestPollsAreSpreadAroundTheInterval(t *testing.T) {
+func TestPoll_Jitter(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		time.Sleep(time.Hour)
-		polls, _ := b.seen()
+		polls, _ := b.recorded()
 		if len(polls) < 100 || len(polls) > 140 {
 			t.Errorf("%d polls in an hour, want about 120", len(polls))
 		}
@@ -166,30 +166,30 @@ func TestPollsAreSpreadAroundTheInterval(t *testing.T) {
 			}
 		}
 		if len(distinct) < 10 {
-			t.Errorf("%d different gaps: the polls are not jittered", len(distinct))
+			t.Errorf("%d distinct gaps, want jittered polls", len(distinct))
 		}
 	})
 }
 
-func TestAConnectPollsAndReportsAtOnce(t *testing.T) {
+func TestSession_PollsAndReportsOnConnect(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		time.Sleep(time.Second)
-		pollsBefore, beatsBefore := b.seen()
+		pollsBefore, beatsBefore := b.recorded()
 		b.handlers.Connected(true)
 		synctest.Wait()
-		polls, beats := b.seen()
+		polls, beats := b.recorded()
 		if len(polls) != len(pollsBefore)+1 || len(beats) != len(beatsBefore)+1 {
-			t.Errorf("%d polls and %d reports at once", len(polls)-len(pollsBefore), len(beats)-len(beatsBefore))
+			t.Errorf("%d immediate polls and %d immediate reports, want 1 each", len(polls)-len(pollsBefore), len(beats)-len(beatsBefore))
 		}
 	})
 }
 
-func TestReportsComeAtTheIntervalAndAtOnceAfterAnApply(t *testing.T) {
+func TestHeartbeat_IntervalAndAfterApply(t *testing.T) {
 	change := func(o *session.Options) { o.HeartbeatInterval, o.PollInterval = 5*time.Second, 10*time.Minute }
 	inBubble(t, change, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		time.Sleep(time.Minute + time.Second)
-		_, beats := b.seen()
-		if len(beats) < 12 || len(beats) > 13 { // the first apply reports once more
+		_, beats := b.recorded()
+		if len(beats) < 12 || len(beats) > 13 { // the first apply sends an extra report
 			t.Errorf("%d reports in a minute", len(beats))
 		}
 		body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 7)})
@@ -198,26 +198,26 @@ func TestReportsComeAtTheIntervalAndAtOnceAfterAnApply(t *testing.T) {
 		}
 		b.handlers.Message(group.ManifestSubject(), body)
 		synctest.Wait()
-		_, after := b.seen()
+		_, after := b.recorded()
 		if len(after) != len(beats)+1 || after[len(after)-1].Manifests[0].Version.Generation != 7 {
 			t.Errorf("reports after an apply: %+v", after[len(beats):])
 		}
 	})
 }
 
-func TestAHeadThatCannotBeLoadedYetIsAskedForSoonAndThenLessOften(t *testing.T) {
+func TestPoll_RetriesWithBackoff(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 		b.mu.Lock()
-		b.answer = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
+		b.response = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
 		b.mu.Unlock()
 		st.mu.Lock()
 		st.pending = true
 		st.mu.Unlock()
 		b.handlers.Connected(true)
 		synctest.Wait()
-		start, _ := b.seen()
+		start, _ := b.recorded()
 		time.Sleep(30 * time.Second)
-		soon, _ := b.seen()
+		soon, _ := b.recorded()
 		if n := len(soon) - len(start); n < 4 || n > 6 { // after about 1, 2, 4, 8 and 16 seconds
 			t.Errorf("%d retries in 30 s", n)
 		}
@@ -226,22 +226,22 @@ func TestAHeadThatCannotBeLoadedYetIsAskedForSoonAndThenLessOften(t *testing.T) 
 		st.mu.Unlock()
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		settled, _ := b.seen()
+		settled, _ := b.recorded()
 		time.Sleep(20 * time.Second)
-		if again, _ := b.seen(); len(again)-len(settled) > 1 {
+		if again, _ := b.recorded(); len(again)-len(settled) > 1 {
 			t.Errorf("%d polls in 20 s although everything is applied", len(again)-len(settled))
 		}
 	})
 }
 
-func TestAPollThatIsToBringWhatIsMissingIsNotPutOffByMoreHeads(t *testing.T) {
+func TestPoll_PushesDoNotDelayRetry(t *testing.T) {
 	change := func(o *session.Options) { o.PollInterval = 10 * time.Minute }
 	inBubble(t, change, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
-		time.Sleep(time.Second) // the first poll is over
+		time.Sleep(time.Second) // wait for the first poll
 		st.mu.Lock()
 		st.pending = true
 		st.mu.Unlock()
-		before, _ := b.seen()
+		before, _ := b.recorded()
 		body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)})
 		if err != nil {
 			t.Fatal(err)
@@ -251,29 +251,29 @@ func TestAPollThatIsToBringWhatIsMissingIsNotPutOffByMoreHeads(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 		synctest.Wait()
-		if after, _ := b.seen(); len(after)-len(before) < 2 || after[len(before)].Sub(before[len(before)-1]) > 3*time.Second {
+		if after, _ := b.recorded(); len(after)-len(before) < 2 || after[len(before)].Sub(before[len(before)-1]) > 3*time.Second {
 			t.Errorf("%d polls in 6 s", len(after)-len(before))
 		}
 	})
 }
 
-func TestOfHeadsThatComeFasterThanTheyAreAppliedTheNewestIsNext(t *testing.T) {
+func TestSession_SkipsSupersededManifests(t *testing.T) {
 	change := func(o *session.Options) { o.PollInterval = 10 * time.Minute }
 	inBubble(t, change, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
-		send := func(subject string, heads int) {
-			body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, heads)})
+		send := func(subject string, count int) {
+			body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, count)})
 			if err != nil {
 				t.Fatal(err)
 			}
 			b.handlers.Message(subject, body)
 		}
-		time.Sleep(time.Second) // the first poll is over
+		time.Sleep(time.Second) // wait for the first poll
 		st.mu.Lock()
 		st.busy, st.sizes = time.Second, nil
 		st.mu.Unlock()
 		for n := 1; n <= 100; n++ {
 			send(group.ManifestSubject(), n)
-			synctest.Wait() // the first is taken alone
+			synctest.Wait() // let the session take the first set alone
 			if n == 1 || n == 50 {
 				send(node.ManifestSubject(), 1000+n)
 			}
@@ -288,31 +288,31 @@ func TestOfHeadsThatComeFasterThanTheyAreAppliedTheNewestIsNext(t *testing.T) {
 	})
 }
 
-func TestWithEveryMemberAwayTheSessionKeepsAsking(t *testing.T) {
+func TestPoll_ContinuesDuringOutage(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 		b.mu.Lock()
-		b.away = true
+		b.down = true
 		b.mu.Unlock()
-		before, _ := b.seen()
+		before, _ := b.recorded()
 		time.Sleep(24 * time.Hour)
-		polls, _ := b.seen()
+		polls, _ := b.recorded()
 		if n := len(polls) - len(before); n < 2300 || n > 3900 {
 			t.Errorf("%d polls in a day", n)
 		}
 		b.mu.Lock()
-		b.away = false
-		b.answer = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
+		b.down = false
+		b.response = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
 		b.mu.Unlock()
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if st.applied < 2 {
-			t.Error("nothing was applied when the members came back")
+			t.Error("nothing was applied after the members recovered")
 		}
 	})
 }
 
-func TestMalformedMessagesAreIgnored(t *testing.T) {
-	inBubble(t, func(o *session.Options) { o.OnAck = func(fleet.EventAck) { t.Error("an acknowledgement") } },
+func TestSession_IgnoresMalformedMessages(t *testing.T) {
+	inBubble(t, func(o *session.Options) { o.OnAck = func(fleet.EventAck) { t.Error("unexpected acknowledgment") } },
 		func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 			applied := st.applied
 			for _, body := range []string{"", "{", "[]", `"x"`, "\x00"} {
@@ -326,7 +326,7 @@ func TestMalformedMessagesAreIgnored(t *testing.T) {
 		})
 }
 
-func TestManyCountersAreSpreadOverReports(t *testing.T) {
+func TestHeartbeat_PaginatesCounters(t *testing.T) {
 	all := make([]fleet.TenantCounters, 2500)
 	for i := range all {
 		all[i].Requests = uint64(i)
@@ -334,23 +334,23 @@ func TestManyCountersAreSpreadOverReports(t *testing.T) {
 	inBubble(t, func(o *session.Options) { o.Counters = func() []fleet.TenantCounters { return all } },
 		func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 			time.Sleep(time.Minute)
-			_, beats := b.seen()
-			seen := map[uint64]bool{}
+			_, beats := b.recorded()
+			recorded := map[uint64]bool{}
 			for _, r := range beats {
 				if len(r.Counters) != 1000 {
 					t.Fatalf("%d counters in a report", len(r.Counters))
 				}
 				for _, c := range r.Counters {
-					seen[c.Requests] = true
+					recorded[c.Requests] = true
 				}
 			}
-			if len(seen) != len(all) {
-				t.Errorf("%d of %d tenants reported", len(seen), len(all))
+			if len(recorded) != len(all) {
+				t.Errorf("%d of %d tenants reported", len(recorded), len(all))
 			}
 		})
 }
 
-func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
+func TestMembers_SurviveRestart(t *testing.T) {
 	dir := t.TempDir()
 	learned := []fleet.Endpoints{{Member: "m1", API: "https://cp1.example.net:8443", NATS: "tls://cp1.example.net:4222"}, {Member: "bad", API: "x", NATS: "/etc"}}
 	start := func(o *session.Options) {
@@ -378,40 +378,40 @@ func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
 	})
 }
 
-func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
+func TestHeartbeat_AckHasOnlyChangedManifests(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		b.handlers.Message(group.ManifestSubject(), []byte(`{"manifests":[{}]}`))
 		time.Sleep(6 * time.Second)
-		if _, beats := b.seen(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 || len(beats[2].Manifests) != 2 {
+		if _, beats := b.recorded(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 || len(beats[2].Manifests) != 2 {
 			t.Errorf("%+v", beats)
 		}
 	})
 }
 
-func TestWhereHeartbeatsAreRareRulesAreAcknowledgedWithTheNext(t *testing.T) {
+func TestHeartbeat_DefersRuleAcksAtLongInterval(t *testing.T) {
 	rare := func(o *session.Options) { o.HeartbeatInterval = 20 * time.Second }
 	for r, want := range map[fleet.ManifestReport]int{{Kind: fleet.ManifestRuleset}: 0, {Kind: fleet.ManifestRuleset, Reason: "bad"}: 1, {Kind: fleet.ManifestKillSwitch}: 1} {
 		inBubble(t, rare, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
-			_, before := b.seen()
+			_, before := b.recorded()
 			st.mu.Lock()
 			st.next = &r
 			st.mu.Unlock()
 			b.handlers.Message(group.ManifestSubject(), []byte(`{"manifests":[{}]}`))
 			time.Sleep(time.Second)
-			if _, beats := b.seen(); len(beats)-len(before) != want {
-				t.Errorf("%+v: %d reports at once, want %d", r, len(beats)-len(before), want)
+			if _, beats := b.recorded(); len(beats)-len(before) != want {
+				t.Errorf("%+v: %d immediate reports, want %d", r, len(beats)-len(before), want)
 			}
 		})
 	}
 }
 
-func TestAPollWithoutAnAnswerIsRepeatedBeforeTheNodeIsCalledDown(t *testing.T) {
+func TestPoll_RetriesBeforeNodeIsMarkedDown(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		b.mu.Lock()
-		b.away = true
+		b.down = true
 		b.mu.Unlock()
 		time.Sleep(15 * time.Second)
-		if polls, _ := b.seen(); len(polls) < 4 {
+		if polls, _ := b.recorded(); len(polls) < 4 {
 			t.Errorf("polls at %v", polls)
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAHostWithoutACertificateIsToldOfOnceAndAtOnce(t *testing.T) {
+func TestHeartbeat_ReportsMissingCertificateOnce(t *testing.T) {
 	var mu sync.Mutex
 	var waiting []fleet.HostName
 	change := func(o *session.Options) {
@@ -30,17 +30,17 @@ func TestAHostWithoutACertificateIsToldOfOnceAndAtOnce(t *testing.T) {
 		mu.Lock()
 		waiting = []fleet.HostName{"new.example.com"}
 		mu.Unlock()
-		_, before := b.seen()
+		_, before := b.recorded()
 		s.TriggerHeartbeat()
 		synctest.Wait()
-		_, beats := b.seen()
+		_, beats := b.recorded()
 		if len(beats) != len(before)+1 || !slices.Equal(beats[len(before)].MissingCertificates, []fleet.HostName{"new.example.com"}) {
 			t.Fatalf("%+v", beats[len(before):])
 		}
 		time.Sleep(time.Minute)
-		_, after := b.seen()
+		_, after := b.recorded()
 		if len(after) == len(beats) || slices.ContainsFunc(after[len(beats):], func(r fleet.Report) bool { return len(r.MissingCertificates) > 0 }) {
-			t.Errorf("told again in one of %d reports", len(after)-len(beats))
+			t.Errorf("host was repeated in the next %d reports", len(after)-len(beats))
 		}
 	})
 }

@@ -29,18 +29,18 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// world is a cluster's authorities, a node's identity, and a store that fetches what it is told to.
-type world struct {
-	t                  *testing.T
-	members, nodes, ap *mtls.CA
-	source, member     *mtls.Source
-	store              *fetchingStore
+// fixture contains a cluster's CAs, a node's identity and a fetchingStore.
+type fixture struct {
+	t                     *testing.T
+	members, nodes, apiCA *mtls.CA
+	source, member        *mtls.Source
+	store                 *fetchingStore
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, store: &fetchingStore{got: make(chan result, 64)}}
-	for _, ca := range []**mtls.CA{&w.members, &w.nodes, &w.ap} {
+	w := &fixture{t: t, store: &fetchingStore{got: make(chan result, 64)}}
+	for _, ca := range []**mtls.CA{&w.members, &w.nodes, &w.apiCA} {
 		var err error
 		if *ca, err = mtls.NewCA("test", time.Now(), time.Hour); err != nil {
 			t.Fatal(err)
@@ -51,7 +51,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) identity(name string, sign func(pub any) ([]byte, error)) *mtls.Source {
+func (w *fixture) identity(name string, sign func(pub any) ([]byte, error)) *mtls.Source {
 	w.t.Helper()
 	key, err := mtls.NewKey()
 	if err != nil {
@@ -77,11 +77,11 @@ func (w *world) identity(name string, sign func(pub any) ([]byte, error)) *mtls.
 }
 
 // start runs a session with the given members until the test ends.
-func (w *world) start(change func(*session.Options), members ...fleet.Endpoints) *session.Session {
+func (w *fixture) start(change func(*session.Options), members ...fleet.Endpoints) *session.Session {
 	w.t.Helper()
 	o := session.Options{
 		Node: node, Group: group, Cluster: cluster, Boot: "b1", Dir: w.t.TempDir(), Members: members,
-		Source: w.source, MemberRoots: w.members.Pool(), APIRoots: w.ap.Pool(), Store: w.store, Telemetry: observability.Discard(),
+		Source: w.source, MemberRoots: w.members.Pool(), APIRoots: w.apiCA.Pool(), Store: w.store, Telemetry: observability.Discard(),
 		PollInterval: time.Second, HeartbeatInterval: time.Second,
 	}
 	if change != nil {
@@ -108,7 +108,7 @@ type result struct {
 	err  error
 }
 
-// fetchingStore fetches the digest that a head set's first head carries as its key id.
+// fetchingStore fetches the digest that each manifest carries in its KeyID.
 type fetchingStore struct{ got chan result }
 
 func (s *fetchingStore) Apply(ctx context.Context, set fleet.ManifestSet, fetch state.Fetch) []fleet.ManifestReport {
@@ -128,12 +128,12 @@ func (s *fetchingStore) next(t *testing.T) result {
 	case r := <-s.got:
 		return r
 	case <-time.After(30 * time.Second):
-		t.Fatal("nothing was fetched")
+		t.Fatal("timed out waiting for a fetch")
 		return result{}
 	}
 }
 
-func headSet(d fleet.Digest) []byte {
+func manifestSet(d fleet.Digest) []byte {
 	b, err := json.Marshal(fleet.ManifestSet{Manifests: []fleet.SignedManifest{{Manifest: json.RawMessage("{}"), KeyID: string(d)}}})
 	if err != nil {
 		panic(err)
@@ -141,7 +141,7 @@ func headSet(d fleet.Digest) []byte {
 	return b
 }
 
-// nodeAuth admits members with everything and nodes with their own subjects, as the control plane does.
+// nodeAuth grants members all subjects and nodes only their own, as the control plane does.
 type nodeAuth struct {
 	srv     *server.Server
 	account string
@@ -172,12 +172,12 @@ func (a *nodeAuth) Check(c server.ClientAuthentication) bool {
 }
 
 // bus starts a NATS server with mutual TLS and returns its address and a member's connection.
-func (w *world) bus() (string, *nats.Conn) {
+func (w *fixture) bus() (string, *nats.Conn) {
 	w.t.Helper()
 	clients := w.members.Pool()
 	for _, ca := range []*mtls.CA{w.nodes} {
 		if !clients.AppendCertsFromPEM(ca.CertPEM()) {
-			w.t.Fatal("no certificate")
+			w.t.Fatal("invalid CA certificate")
 		}
 	}
 	auth := &nodeAuth{account: "FLEET"}
@@ -194,7 +194,7 @@ func (w *world) bus() (string, *nats.Conn) {
 	go srv.Start()
 	w.t.Cleanup(func() { srv.Shutdown(); srv.WaitForShutdown() })
 	if !srv.ReadyForConnections(10 * time.Second) {
-		w.t.Fatal("the server does not start")
+		w.t.Fatal("NATS server did not start")
 	}
 	acc, err := srv.LookupAccount("FLEET")
 	if err != nil {
@@ -212,8 +212,8 @@ func (w *world) bus() (string, *nats.Conn) {
 	return address, conn
 }
 
-// answer subscribes a member's handler.
-func (w *world) answer(conn *nats.Conn, subject string, handler func(m *nats.Msg)) {
+// handle subscribes a member's handler.
+func (w *fixture) handle(conn *nats.Conn, subject string, handler func(m *nats.Msg)) {
 	w.t.Helper()
 	if _, err := conn.Subscribe(subject, handler); err != nil {
 		w.t.Fatal(err)
@@ -223,8 +223,8 @@ func (w *world) answer(conn *nats.Conn, subject string, handler func(m *nats.Msg
 	}
 }
 
-// chunk answers a blob request as a member does.
-func chunk(m *nats.Msg, blob []byte) {
+// serveChunk responds to a blob request as a member does.
+func serveChunk(m *nats.Msg, blob []byte) {
 	var r fleet.BlobRequest
 	if err := json.Unmarshal(m.Data, &r); err != nil || r.Offset > int64(len(blob)) {
 		return
@@ -244,22 +244,22 @@ func randomBlob(t *testing.T, n int) ([]byte, fleet.Digest) {
 	return b, fleet.DigestOf(b)
 }
 
-func TestABlobComesInChunksOverNATS(t *testing.T) {
+func TestNATS_FetchesBlobInChunks(t *testing.T) {
 	for _, size := range []int{0, 1, fleet.BlobChunkBytes, 3*fleet.BlobChunkBytes + 17} {
-		w := newWorld(t)
+		w := newFixture(t)
 		address, conn := w.bus()
 		blob, digest := randomBlob(t, size)
 		var requests atomic.Int32
-		w.answer(conn, "blob.*", func(m *nats.Msg) {
-			if requests.Add(1) == 2 { // one member of the group does not have it yet
+		w.handle(conn, "blob.*", func(m *nats.Msg) {
+			if requests.Add(1) == 2 { // simulate a lagging member
 				reply := nats.NewMsg(m.Reply)
 				reply.Header.Set(fleet.BlobErrorHeader, "not_found")
 				_ = m.RespondMsg(reply)
 				return
 			}
-			chunk(m, blob)
+			serveChunk(m, blob)
 		})
-		w.answer(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond(headSet(digest)) })
+		w.handle(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond(manifestSet(digest)) })
 		w.start(nil, fleet.Endpoints{Member: "m1", NATS: address})
 		if r := w.store.next(t); r.err != nil || !bytes.Equal(r.data, blob) {
 			t.Errorf("%d bytes: got %d bytes, %v", size, len(r.data), r.err)
@@ -267,14 +267,14 @@ func TestABlobComesInChunksOverNATS(t *testing.T) {
 	}
 }
 
-func TestHeadsAcksAndReportsTravelOverNATS(t *testing.T) {
-	w := newWorld(t)
+func TestNATS_ManifestsAcksAndReports(t *testing.T) {
+	w := newFixture(t)
 	address, conn := w.bus()
 	blob, digest := randomBlob(t, 10)
-	w.answer(conn, "blob.*", func(m *nats.Msg) { chunk(m, blob) })
-	w.answer(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond([]byte("{}")) })
+	w.handle(conn, "blob.*", func(m *nats.Msg) { serveChunk(m, blob) })
+	w.handle(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond([]byte("{}")) })
 	reports := make(chan fleet.Report, 64)
-	w.answer(conn, "st.*", func(m *nats.Msg) {
+	w.handle(conn, "st.*", func(m *nats.Msg) {
 		var r fleet.Report
 		if err := fleet.DecodeStrict(m.Data, &r); err != nil {
 			t.Error(err)
@@ -283,12 +283,12 @@ func TestHeadsAcksAndReportsTravelOverNATS(t *testing.T) {
 	})
 	acks := make(chan fleet.EventAck, 1)
 	w.start(func(o *session.Options) { o.OnAck = func(a fleet.EventAck) { acks <- a } }, fleet.Endpoints{Member: "m1", NATS: address})
-	r := <-reports // the node is connected, and subscribed before that
+	r := <-reports // the node has subscribed and connected
 	if r.Node != node || r.Boot != "b1" || !r.Serving {
 		t.Errorf("report %+v", r)
 	}
 	for _, subject := range []string{node.ManifestSubject(), group.ManifestSubject()} {
-		if err := conn.Publish(subject, headSet(digest)); err != nil {
+		if err := conn.Publish(subject, manifestSet(digest)); err != nil {
 			t.Fatal(err)
 		}
 		if r := w.store.next(t); r.err != nil {
@@ -304,12 +304,12 @@ func TestHeadsAcksAndReportsTravelOverNATS(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := <-acks; got != want {
-		t.Errorf("acknowledgement %+v", got)
+		t.Errorf("unexpected acknowledgment %+v", got)
 	}
 }
 
-func TestEventsAreStoredOnceInJetStream(t *testing.T) {
-	w := newWorld(t)
+func TestNATS_DeduplicatesEvents(t *testing.T) {
+	w := newFixture(t)
 	address, conn := w.bus()
 	js, err := jetstream.New(conn)
 	if err != nil {
@@ -320,10 +320,10 @@ func TestEventsAreStoredOnceInJetStream(t *testing.T) {
 		t.Fatal(err)
 	}
 	up := make(chan struct{}, 64)
-	w.answer(conn, "st.*", func(*nats.Msg) { up <- struct{}{} })
+	w.handle(conn, "st.*", func(*nats.Msg) { up <- struct{}{} })
 	s := w.start(nil, fleet.Endpoints{Member: "m1", NATS: address})
 	if err := s.Publish(t.Context(), "edge-1:b1:1", nil); err != nil && !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("before the connect: %v", err)
+		t.Errorf("before connecting: %v", err)
 	}
 	<-up
 	for _, id := range []fleet.EventID{"edge-1:b1:1", "edge-1:b1:1", "edge-1:b1:2"} {
@@ -337,18 +337,18 @@ func TestEventsAreStoredOnceInJetStream(t *testing.T) {
 	}
 }
 
-// api is a member's API for nodes.
-type api struct {
-	mu    sync.Mutex
-	heads []byte
-	blobs map[string][]byte
-	// breakAfter ends the first transfer after so many bytes.
+// fakeAPI is a member's node-facing API.
+type fakeAPI struct {
+	mu        sync.Mutex
+	manifests []byte
+	blobs     map[string][]byte
+	// breakAfter aborts the first transfer after this many bytes.
 	breakAfter int
 	ranges     []string
 	polls      int
 }
 
-func (a *api) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
+func (a *fakeAPI) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
@@ -357,7 +357,7 @@ func (a *api) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	}
 	if r.Method == http.MethodPost && r.URL.Path == "/v1/edge/poll" {
 		a.polls++
-		_, _ = rw.Write(a.heads)
+		_, _ = rw.Write(a.manifests)
 		return
 	}
 	blob, ok := a.blobs[strings.TrimPrefix(r.URL.Path, "/v1/edge/blobs/")]
@@ -376,7 +376,7 @@ func (a *api) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 }
 
 // serve starts the API with a certificate of ca and returns its address.
-func (w *world) serve(ca *mtls.CA, h http.Handler) string {
+func (w *fixture) serve(ca *mtls.CA, h http.Handler) string {
 	w.t.Helper()
 	src := w.identity("api", func(pub any) ([]byte, error) { return ca.SignServer([]string{"127.0.0.1"}, pub, time.Now()) })
 	s := httptest.NewUnstartedServer(h)
@@ -386,10 +386,10 @@ func (w *world) serve(ca *mtls.CA, h http.Handler) string {
 	return s.Listener.Addr().String()
 }
 
-func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
-	w := newWorld(t)
+func TestHTTPS_FallbackForManifestsAndBlobs(t *testing.T) {
+	w := newFixture(t)
 	blob, digest := randomBlob(t, 300<<10)
-	one := &api{heads: headSet(digest), blobs: map[string][]byte{string(digest): blob}, breakAfter: 100 << 10}
+	one := &fakeAPI{manifests: manifestSet(digest), blobs: map[string][]byte{string(digest): blob}, breakAfter: 100 << 10}
 	closed, err := net.Listen("tcp", "127.0.0.1:0") // a member that is down
 	if err != nil {
 		t.Fatal(err)
@@ -399,10 +399,10 @@ func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.start(nil,
-		fleet.Endpoints{Member: "m1", API: w.serve(w.ap, one), NATS: down},
+		fleet.Endpoints{Member: "m1", API: w.serve(w.apiCA, one), NATS: down},
 		fleet.Endpoints{Member: "m2", API: down},
-		fleet.Endpoints{Member: "m3", API: "https://" + w.serve(w.ap, one)})
-	for range 3 { // whoever is asked first
+		fleet.Endpoints{Member: "m3", API: "https://" + w.serve(w.apiCA, one)})
+	for range 3 { // regardless of which member is tried first
 		if r := w.store.next(t); r.err != nil || !bytes.Equal(r.data, blob) {
 			t.Fatalf("got %d bytes, %v", len(r.data), r.err)
 		}
@@ -410,7 +410,7 @@ func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
 	one.mu.Lock()
 	defer one.mu.Unlock()
 	if one.breakAfter != 0 {
-		t.Fatal("the transfer was never broken")
+		t.Fatal("the transfer was never interrupted")
 	}
 	resumed := false
 	for _, r := range one.ranges {
@@ -421,43 +421,43 @@ func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
 	}
 }
 
-func TestWithNATSAwayReportsComeByHTTPSAtTheirInterval(t *testing.T) {
-	w := newWorld(t)
-	a := &api{heads: []byte("{}")}
-	w.start(func(o *session.Options) { o.PollInterval = time.Hour }, fleet.Endpoints{Member: "m1", API: w.serve(w.ap, a), NATS: "127.0.0.1:1"})
-	wait(t, func() bool {
+func TestHTTPS_FallbackForReports(t *testing.T) {
+	w := newFixture(t)
+	a := &fakeAPI{manifests: []byte("{}")}
+	w.start(func(o *session.Options) { o.PollInterval = time.Hour }, fleet.Endpoints{Member: "m1", API: w.serve(w.apiCA, a), NATS: "127.0.0.1:1"})
+	eventually(t, func() bool {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		return a.polls >= 3
 	})
 }
 
-func TestAnAPIServerOfAnotherAuthorityIsNotTrusted(t *testing.T) {
-	w := newWorld(t)
+func TestHTTPS_RejectsUnknownCA(t *testing.T) {
+	w := newFixture(t)
 	_, digest := randomBlob(t, 1)
-	imposter, genuine := &api{heads: headSet(digest)}, &api{heads: []byte("{}")}
+	impostor, genuine := &fakeAPI{manifests: manifestSet(digest)}, &fakeAPI{manifests: []byte("{}")}
 	foreign, err := mtls.NewCA("foreign", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.start(nil, fleet.Endpoints{API: w.serve(foreign, imposter)}, fleet.Endpoints{API: w.serve(w.ap, genuine)})
-	wait(t, func() bool {
+	w.start(nil, fleet.Endpoints{API: w.serve(foreign, impostor)}, fleet.Endpoints{API: w.serve(w.apiCA, genuine)})
+	eventually(t, func() bool {
 		genuine.mu.Lock()
 		defer genuine.mu.Unlock()
 		return genuine.polls >= 2
 	})
-	if imposter.polls != 0 {
-		t.Error("the imposter was asked")
+	if impostor.polls != 0 {
+		t.Error("the impostor was polled")
 	}
 }
 
-func TestABlobThatIsTooLargeOrWrongIsNotTaken(t *testing.T) {
-	w := newWorld(t)
+func TestFetch_RejectsInvalidBlob(t *testing.T) {
+	w := newFixture(t)
 	address, conn := w.bus()
 	_, digest := randomBlob(t, 10)
 	size, body := "99999999999", []byte("x")
 	var mu sync.Mutex
-	w.answer(conn, "blob.*", func(m *nats.Msg) {
+	w.handle(conn, "blob.*", func(m *nats.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
 		reply := nats.NewMsg(m.Reply)
@@ -465,18 +465,18 @@ func TestABlobThatIsTooLargeOrWrongIsNotTaken(t *testing.T) {
 		reply.Data = body
 		_ = m.RespondMsg(reply)
 	})
-	w.answer(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond(headSet(digest)) })
+	w.handle(conn, "poll.*", func(m *nats.Msg) { _ = m.Respond(manifestSet(digest)) })
 	w.start(nil, fleet.Endpoints{Member: "m1", NATS: address})
 	if r := w.store.next(t); !errors.Is(r.err, fleet.ErrTooLarge) {
-		t.Errorf("a blob of 100 GB: %v", r.err)
+		t.Errorf("100 GB blob: got %v, want ErrTooLarge", r.err)
 	}
 	mu.Lock()
 	size, body = "1", []byte("y")
 	mu.Unlock()
-	wait(t, func() bool { return errors.Is(w.store.next(t).err, fleet.ErrCorrupt) })
+	eventually(t, func() bool { return errors.Is(w.store.next(t).err, fleet.ErrCorrupt) })
 }
 
-func wait(t *testing.T, ok func() bool) {
+func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
 	deadline := time.After(30 * time.Second)
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -484,7 +484,7 @@ func wait(t *testing.T, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline:
-			t.Fatal("not in time")
+			t.Fatal("timed out")
 		case <-tick.C:
 		}
 	}

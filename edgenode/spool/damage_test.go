@@ -16,15 +16,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// crashed leaves a spool of n events under boot b1 and returns its one segment's path and bytes.
-func crashed(t *testing.T, dir string, n int) (string, []byte) {
+// crashedSpool leaves a spool of n events under boot b1 and returns the path and contents of its only segment.
+func crashedSpool(t *testing.T, dir string, n int) (string, []byte) {
 	t.Helper()
 	s := open(t, dir, "b1")
 	stop := run(t, s, &bus{down: true})
 	for range n {
 		s.Append(event("acme"))
 	}
-	eventually(t, "all are spooled", func() bool { return account(t, s, "acme").Spooled == uint64(n) })
+	eventually(t, "all events are spooled", func() bool { return account(t, s, "acme").Spooled == uint64(n) })
 	stop()
 	s.Crash()
 	path := filepath.Join(dir, "b1", fmt.Sprintf("%020d.seg", 1))
@@ -35,47 +35,47 @@ func crashed(t *testing.T, dir string, n int) (string, []byte) {
 	return path, b
 }
 
-// offsets returns where each record of b starts.
+// offsets returns the offset of each record in b.
 func offsets(b []byte) (at []int) {
 	spool.Scan(b, func(o int, _ uint64, _ []byte) { at = append(at, o) })
 	return at
 }
 
-func TestDamageOnDiskCostsOnlyTheDamagedRecords(t *testing.T) {
+func TestRecovery_SkipsCorruptRecords(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change  func(b []byte, at []int) []byte
 		want    []uint64
-		damaged uint64
+		corrupt uint64
 	}{
-		"torn tail":                  {func(b []byte, at []int) []byte { return b[:at[4]+30] }, []uint64{1, 2, 3, 4}, 0},
-		"torn header":                {func(b []byte, at []int) []byte { return b[:at[4]+10] }, []uint64{1, 2, 3, 4}, 0},
-		"zeroes at the tail":         {func(b []byte, _ []int) []byte { return append(b, make([]byte, 4096)...) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"flip in a payload":          {func(b []byte, at []int) []byte { b[at[2]+60] ^= 4; return b }, []uint64{1, 2, 4, 5}, 1},
-		"flip in a length":           {func(b []byte, at []int) []byte { b[at[2]+5] ^= 0x40; return b }, []uint64{1, 2, 4, 5}, 1},
-		"flip in a sequence number":  {func(b []byte, at []int) []byte { b[at[2]+12] ^= 0x80; return b }, []uint64{1, 2, 4, 5}, 1},
-		"flip in a magic":            {func(b []byte, at []int) []byte { b[at[2]] ^= 1; return b }, []uint64{1, 2, 4, 5}, 1},
-		"flip in the first":          {func(b []byte, at []int) []byte { b[at[0]+60] ^= 4; return b }, []uint64{2, 3, 4, 5}, 1},
-		"flip in the last":           {func(b []byte, at []int) []byte { b[at[4]+60] ^= 4; return b }, []uint64{1, 2, 3, 4}, 1},
-		"two lost in a row":          {func(b []byte, at []int) []byte { clear(b[at[1]:at[3]]); return b }, []uint64{1, 4, 5}, 2},
-		"everything":                 {func(b []byte, _ []int) []byte { clear(b); return b }, nil, 0},
-		"an empty file":              {func([]byte, []int) []byte { return nil }, nil, 0},
-		"a record twice":             {func(b []byte, at []int) []byte { return append(b, b[at[4]:]...) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"a record far ahead":         {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 1<<60, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"a whole record of no event": {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 6, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 1},
-		"a whole record of a stranger": {func(b []byte, at []int) []byte {
+		"torn tail":                     {func(b []byte, at []int) []byte { return b[:at[4]+30] }, []uint64{1, 2, 3, 4}, 0},
+		"torn header":                   {func(b []byte, at []int) []byte { return b[:at[4]+10] }, []uint64{1, 2, 3, 4}, 0},
+		"trailing zeros":                {func(b []byte, _ []int) []byte { return append(b, make([]byte, 4096)...) }, []uint64{1, 2, 3, 4, 5}, 0},
+		"bit flip in payload":           {func(b []byte, at []int) []byte { b[at[2]+60] ^= 4; return b }, []uint64{1, 2, 4, 5}, 1},
+		"bit flip in length":            {func(b []byte, at []int) []byte { b[at[2]+5] ^= 0x40; return b }, []uint64{1, 2, 4, 5}, 1},
+		"bit flip in sequence number":   {func(b []byte, at []int) []byte { b[at[2]+12] ^= 0x80; return b }, []uint64{1, 2, 4, 5}, 1},
+		"bit flip in magic":             {func(b []byte, at []int) []byte { b[at[2]] ^= 1; return b }, []uint64{1, 2, 4, 5}, 1},
+		"bit flip in first record":      {func(b []byte, at []int) []byte { b[at[0]+60] ^= 4; return b }, []uint64{2, 3, 4, 5}, 1},
+		"bit flip in last record":       {func(b []byte, at []int) []byte { b[at[4]+60] ^= 4; return b }, []uint64{1, 2, 3, 4}, 1},
+		"two consecutive records lost":  {func(b []byte, at []int) []byte { clear(b[at[1]:at[3]]); return b }, []uint64{1, 4, 5}, 2},
+		"everything":                    {func(b []byte, _ []int) []byte { clear(b); return b }, nil, 0},
+		"empty file":                    {func([]byte, []int) []byte { return nil }, nil, 0},
+		"duplicate record":              {func(b []byte, at []int) []byte { return append(b, b[at[4]:]...) }, []uint64{1, 2, 3, 4, 5}, 0},
+		"sequence number far ahead":     {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 1<<60, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 0},
+		"valid record without an event": {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 6, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 1},
+		"valid record from another node": {func(b []byte, at []int) []byte {
 			_, payload, _ := spool.DecodeRecord(b[at[4]:])
 			return spool.AppendRecord(b, 6, bytes.Replace(payload, []byte(`"node_id":"n1"`), []byte(`"node_id":"n2"`), 1))
 		}, []uint64{1, 2, 3, 4, 5}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			path, b := crashed(t, dir, 5)
+			path, b := crashedSpool(t, dir, 5)
 			if err := os.WriteFile(path, tc.change(b, offsets(b)), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			s := open(t, dir, "b2")
-			if got := account(t, s, ""); got.Dropped[spool.DropCorrupt] != tc.damaged {
-				t.Errorf("%d counted as damaged, want %d", got.Dropped[spool.DropCorrupt], tc.damaged)
+			if got := account(t, s, ""); got.Dropped[spool.DropCorrupt] != tc.corrupt {
+				t.Errorf("corrupt count = %d, want %d", got.Dropped[spool.DropCorrupt], tc.corrupt)
 			}
 			var want []fleet.EventID
 			for _, seq := range tc.want {
@@ -86,7 +86,7 @@ func TestDamageOnDiskCostsOnlyTheDamagedRecords(t *testing.T) {
 			}
 			p := &bus{}
 			run(t, s, p)
-			eventually(t, "all that is whole is sent", func() bool { return len(p.ids()) == len(want) })
+			eventually(t, "all intact events are sent", func() bool { return len(p.ids()) == len(want) })
 			if diff := cmp.Diff(want, p.ids()); diff != "" {
 				t.Error(diff)
 			}
@@ -100,17 +100,17 @@ func TestDamageOnDiskCostsOnlyTheDamagedRecords(t *testing.T) {
 	}
 }
 
-// A member's watermark stops below a lost record; the node's own must step over it, and tell the members.
-func TestTheWatermarkPassesALostRecord(t *testing.T) {
+// A member's watermark stops before a lost record. The node's watermark must skip it and inform the members.
+func TestWatermark_SkipsLostRecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		path, b := crashed(t, dir, 5)
+		path, b := crashedSpool(t, dir, 5)
 		b[offsets(b)[2]+60] ^= 4
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		s := open(t, dir, "b2")
-		// The member sees 1, 2, 4, 5 and acknowledges 2 until a message tells it that 3 is settled.
+		// The member receives 1, 2, 4 and 5, and acknowledges 2 until a message's watermark covers 3.
 		p := &bus{onMessage: func(m fleet.EventMessage) {
 			if m.Watermark >= 3 {
 				ack(s, "m1", 1, "b1", m.Event.Seq)
@@ -128,7 +128,7 @@ func TestTheWatermarkPassesALostRecord(t *testing.T) {
 	})
 }
 
-func TestDamageWhileRunningIsFoundBeforeSending(t *testing.T) {
+func TestSend_DetectsCorruption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		s := open(t, dir, "b1")
@@ -161,9 +161,9 @@ func TestDamageWhileRunningIsFoundBeforeSending(t *testing.T) {
 	})
 }
 
-func TestAnyCutOfASegmentKeepsAllWholeRecordsBefore(t *testing.T) {
+func TestRecovery_TruncatedSegment(t *testing.T) {
 	dir := t.TempDir()
-	path, b := crashed(t, dir, 8)
+	path, b := crashedSpool(t, dir, 8)
 	at := offsets(b)
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for range 60 {
@@ -193,11 +193,11 @@ func TestAnyCutOfASegmentKeepsAllWholeRecordsBefore(t *testing.T) {
 	}
 }
 
-func TestAFailingDiskDropsAndRecoversByItself(t *testing.T) {
+func TestWrite_RecoversFromDiskFailure(t *testing.T) {
 	for name, set := range map[string]func(*spool.Disk, bool){
-		"no room for a file":  func(d *spool.Disk, on bool) { d.FailCreate.Store(on); d.FailWrite.Store(on) },
-		"a write that is cut": func(d *spool.Disk, on bool) { d.FailWrite.Store(on) },
-		"a sync that is lost": func(d *spool.Disk, on bool) { d.FailSync.Store(on) },
+		"create fails":  func(d *spool.Disk, on bool) { d.FailCreate.Store(on); d.FailWrite.Store(on) },
+		"partial write": func(d *spool.Disk, on bool) { d.FailWrite.Store(on) },
+		"sync fails":    func(d *spool.Disk, on bool) { d.FailSync.Store(on) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -212,22 +212,22 @@ func TestAFailingDiskDropsAndRecoversByItself(t *testing.T) {
 					synctest.Wait()
 				}
 				got := account(t, s, "acme")
-				if got.Dropped[spool.DropDisk] != 29 || got.Spooled != 31 { // one is held to tell of the others
+				if got.Dropped[spool.DropDisk] != 29 || got.Spooled != 31 { // one is the aggregate that carries the drop count
 					t.Fatalf("%+v", got)
 				}
 				stop()
 				s.Crash()
-				// What is on disk is numbered without a gap, whatever the failures left in the files.
+				// Sequence numbers on disk have no gaps, regardless of what the failures left in the files.
 				next := open(t, dir, "b2")
 				p := &bus{}
 				stop = run(t, next, p)
 				defer stop()
 				synctest.Wait()
 				if n := len(p.ids()); n != 31 {
-					t.Errorf("%d events after the restart", n)
+					t.Errorf("got %d events after the restart, want 31", n)
 				}
-				if told := p.accounts(t); told != 60 {
-					t.Errorf("the members are told of %d hits of 60", told)
+				if reported := p.accountedHits(t); reported != 60 {
+					t.Errorf("events account for %d hits, want 60", reported)
 				}
 				for seq := range uint64(31) {
 					if p.received[fleet.NewEventID("n1", "b1", seq+1)] == 0 {
@@ -251,7 +251,7 @@ func FuzzRecords(f *testing.F) {
 		end := 0
 		spool.Scan(b, func(at int, seq uint64, payload []byte) {
 			if at < end {
-				t.Fatalf("record at %d overlaps the one before, which ends at %d", at, end)
+				t.Fatalf("record at %d overlaps the previous record, which ends at %d", at, end)
 			}
 			again := spool.AppendRecord(nil, seq, payload)
 			if !bytes.HasPrefix(b[at:], again) {

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// Record and Scan open the record format to tests.
+// Record format functions exported for tests.
 var (
 	AppendRecord = appendRecord
 	DecodeRecord = decodeRecord
@@ -17,7 +17,7 @@ var (
 // OpenOn opens a spool whose segments are on the given disk.
 func OpenOn(o Options, d *Disk) (*Spool, error) { return open(o, d) }
 
-// Crash drops every open file, as a killed process does: nothing is flushed or saved.
+// Crash closes all files without flushing or saving, as if the process were killed.
 func (s *Spool) Crash() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -27,16 +27,17 @@ func (s *Spool) Crash() {
 	s.journals = nil
 }
 
-// Disk fails on demand. A failing write leaves half of its bytes behind, as a full disk does.
+// Disk is a file system with injectable failures. A failing write leaves half of its bytes, as on a full disk.
 type Disk struct {
 	FailCreate, FailWrite, FailSync atomic.Bool
 	Syncs                           atomic.Int64
-	// KillAt is the step at which the process is killed: before and after each operation is one; never if 0.
+	// KillAt is the step at which the process is killed, or 0 for never. There is a step before and after each
+	// operation.
 	KillAt int64
 	steps  atomic.Int64
 }
 
-// step kills the process when it is time.
+// step kills the process at step KillAt.
 func (d *Disk) step() {
 	if d.steps.Add(1) == d.KillAt {
 		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
@@ -54,15 +55,15 @@ func (d *Disk) create(path string) (file, error) {
 	if err != nil {
 		return nil, err
 	}
-	return failing{f.(*os.File), d}, nil
+	return failingFile{f.(*os.File), d}, nil
 }
 
-type failing struct {
+type failingFile struct {
 	*os.File
 	d *Disk
 }
 
-func (f failing) WriteAt(b []byte, off int64) (int, error) {
+func (f failingFile) WriteAt(b []byte, off int64) (int, error) {
 	f.d.step()
 	defer f.d.step()
 	if f.d.FailWrite.Load() {
@@ -72,15 +73,15 @@ func (f failing) WriteAt(b []byte, off int64) (int, error) {
 	return f.File.WriteAt(b, off)
 }
 
-// Truncate fails with the disk, so that what a failed write left behind stays there.
-func (f failing) Truncate(size int64) error {
+// Truncate fails along with writes, so the remains of a failed write stay in the file.
+func (f failingFile) Truncate(size int64) error {
 	if f.d.FailWrite.Load() || f.d.FailSync.Load() {
 		return syscall.EIO
 	}
 	return f.File.Truncate(size)
 }
 
-func (f failing) Sync() error {
+func (f failingFile) Sync() error {
 	f.d.step()
 	defer f.d.step()
 	f.d.Syncs.Add(1)

@@ -17,23 +17,23 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 )
 
-// victim names the variable that makes this binary a worker that is killed at a step of its disk.
-const victim = "SPOOL_TEST_VICTIM"
+// victimEnv makes the test binary act as a worker that is killed at a given disk step.
+const victimEnv = "SPOOL_TEST_VICTIM"
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(victim); dir != "" {
-		live(dir, os.Getenv(victim+"_STEP"))
+	if dir := os.Getenv(victimEnv); dir != "" {
+		runVictim(dir, os.Getenv(victimEnv+"_STEP"))
 		return
 	}
 	os.Exit(m.Run())
 }
 
-// group is how many hits a victim appends at once: the first are kept whole, the others counted.
+// group is the number of hits that a victim appends at once. The first are written in full, and the rest are sampled.
 const group = 20
 
-// live appends hits until the disk kills the process. It prints how many are on disk for certain: those before the group
-// that has a fate by now, for groups are written one after the other.
-func live(dir, step string) {
+// runVictim appends hits until the disk kills the process. It prints the number of hits known to be synced: those
+// before the last accounted group, because groups are written in order.
+func runVictim(dir, step string) {
 	n, err := strconv.Atoi(step)
 	if err != nil {
 		panic(err)
@@ -48,7 +48,7 @@ func live(dir, step string) {
 		}
 		return n
 	}
-	left := detected() // by those that were killed before
+	left := detected() // adopted from earlier victims
 	go func() { _ = s.Run(context.Background(), &bus{down: true}) }()
 	for sent := uint64(0); ; {
 		for range group {
@@ -64,7 +64,7 @@ func live(dir, step string) {
 	}
 }
 
-func TestAWorkerThatIsKilledAtAnyStepOfItsDiskLosesNothingThatWasSynced(t *testing.T) {
+func TestRecovery_KillAtEveryStep(t *testing.T) {
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestAWorkerThatIsKilledAtAnyStepOfItsDiskLosesNothingThatWasSynced(t *testi
 	synced := 0
 	for step := 1; step <= 24; step++ {
 		cmd := exec.CommandContext(t.Context(), exe)
-		cmd.Env = append(os.Environ(), victim+"="+filepath.Join(dir, fmt.Sprint("b", step)), victim+"_STEP="+fmt.Sprint(step))
+		cmd.Env = append(os.Environ(), victimEnv+"="+filepath.Join(dir, fmt.Sprint("b", step)), victimEnv+"_STEP="+fmt.Sprint(step))
 		out, err := cmd.Output()
 		var exit *exec.ExitError
 		if !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
@@ -89,16 +89,16 @@ func TestAWorkerThatIsKilledAtAnyStepOfItsDiskLosesNothingThatWasSynced(t *testi
 	}
 	s := open(t, dir, "last")
 	run(t, s, p)
-	eventually(t, "all that was left is sent", func() bool { return uint64(len(p.ids())) == account(t, s, "acme").Spooled })
-	if told := p.accounts(t); told < synced || synced == 0 {
-		t.Errorf("the members are told of %d hits; %d were synced", told, synced)
+	eventually(t, "all remaining events are sent", func() bool { return uint64(len(p.ids())) == account(t, s, "acme").Spooled })
+	if reported := p.accountedHits(t); reported < synced || synced == 0 {
+		t.Errorf("events account for %d hits, but %d were synced", reported, synced)
 	}
 }
 
-func TestADiskThatIsReallyFullLosesCountedHitsAndGoesOn(t *testing.T) {
+func TestWrite_FullFileSystem(t *testing.T) {
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
-		t.Skipf("a small disk cannot be mounted here (%v): root can", err)
+		t.Skipf("mounting a small tmpfs requires root: %v", err)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 	s, p := open(t, dir, "b1"), &bus{down: true}
@@ -107,7 +107,7 @@ func TestADiskThatIsReallyFullLosesCountedHitsAndGoesOn(t *testing.T) {
 	for range n {
 		s.Append(event("acme"))
 	}
-	eventually(t, "all have a fate", func() bool { return account(t, s, "acme").Detected == n })
+	eventually(t, "all hits are accounted for", func() bool { return account(t, s, "acme").Detected == n })
 	if got := account(t, s, "acme"); got.Dropped[spool.DropDisk] == 0 || got.Spooled < 100 {
 		t.Errorf("%+v", got)
 	}
@@ -120,8 +120,8 @@ func TestADiskThatIsReallyFullLosesCountedHitsAndGoesOn(t *testing.T) {
 	}
 	next, p := open(t, dir, "b2"), &bus{}
 	run(t, next, p)
-	eventually(t, "all that was left is sent", func() bool { return uint64(len(p.ids())) == account(t, next, "acme").Spooled })
-	if told := p.accounts(t); told != n {
-		t.Errorf("the members are told of %d hits of %d", told, n)
+	eventually(t, "all remaining events are sent", func() bool { return uint64(len(p.ids())) == account(t, next, "acme").Spooled })
+	if reported := p.accountedHits(t); reported != n {
+		t.Errorf("events account for %d hits, want %d", reported, n)
 	}
 }

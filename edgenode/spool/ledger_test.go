@@ -13,25 +13,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The ledger balances at every moment of a random life with crashes, failing disks, a full spool and odd
-// acknowledgements; in the end every event was stored, or dropped for a counted reason.
-func TestTheLedgerBalancesThroughAnyLife(t *testing.T) {
+// The ledger must balance at every step of a random run with crashes, disk failures, a full spool and irregular
+// acknowledgments. In the end every event must be stored or dropped with a reason.
+func TestLedger_BalancesUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { life(t, rand.New(rand.NewPCG(seed, 0))) })
+			synctest.Test(t, func(t *testing.T) { simulate(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
 	}
 }
 
-func life(t *testing.T, rnd *rand.Rand) {
+func simulate(t *testing.T, rnd *rand.Rand) {
 	dir, d, p := t.TempDir(), &spool.Disk{}, &bus{}
 	tenants := []fleet.TenantID{"acme", "globex", "initech"}
-	boot, whole := 0, []int{0, math.MaxInt}[rnd.IntN(2)]
+	boot, sampleAfter := 0, []int{0, math.MaxInt}[rnd.IntN(2)]
 	var s *spool.Spool
 	var stop func()
 	next := func() {
 		boot++
-		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) { o.MaxBytes, o.SampleAfter = 1<<20, whole })
+		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) { o.MaxBytes, o.SampleAfter = 1<<20, sampleAfter })
 		stop = run(t, s, p)
 	}
 	next()
@@ -61,7 +61,7 @@ func life(t *testing.T, rnd *rand.Rand) {
 			if rnd.IntN(3) == 0 {
 				synctest.Wait()
 				stop()
-				lost = lost || d.FailWrite.Load() // what is held in memory then is nowhere else
+				lost = lost || d.FailWrite.Load() // aggregates in memory cannot be saved
 				if rnd.IntN(2) == 0 {
 					lost = lost || failed
 					s.Crash()
@@ -76,7 +76,7 @@ func life(t *testing.T, rnd *rand.Rand) {
 	}
 	d.FailWrite.Store(false)
 	p.set(false)
-	for range 20 { // what is held is written when there is room for it, and resends begin slowly
+	for range 20 { // aggregates are written once there is room, and resends back off
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		for b := range boot {
@@ -86,8 +86,8 @@ func life(t *testing.T, rnd *rand.Rand) {
 			}
 		}
 	}
-	if told := p.accounts(t); told > appended || told < appended && !lost {
-		t.Errorf("the members are told of %d hits of %d", told, appended)
+	if reported := p.accountedHits(t); reported > appended || reported < appended && !lost {
+		t.Errorf("events account for %d of %d hits", reported, appended)
 	}
 	for _, l := range s.Ledger() {
 		if account(t, s, l.Tenant).Spooled != 0 {
@@ -95,12 +95,12 @@ func life(t *testing.T, rnd *rand.Rand) {
 		}
 	}
 	if appended == 0 {
-		t.Error("nothing happened")
+		t.Error("no events were appended")
 	}
 	stop()
 }
 
-// through is the last event of a boot up to which all arrived.
+// through returns the highest sequence number up to which all events of a boot have arrived.
 func (b *bus) through(boot string) (n uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -110,8 +110,9 @@ func (b *bus) through(boot string) (n uint64) {
 	return n
 }
 
-// accounts adds up what events tell of themselves and others, and compares it with the running accounts that they carry.
-func (b *bus) accounts(t *testing.T) (all int) {
+// accountedHits returns the number of hits that the received events account for, and checks it against their running
+// totals.
+func (b *bus) accountedHits(t *testing.T) (all int) {
 	t.Helper()
 	type account struct {
 		boot   string

@@ -15,7 +15,7 @@ import (
 
 func sampling(o *spool.Options) { o.SampleAfter = 0 }
 
-// hits appends n identical hits; only their requests differ.
+// hits appends n identical hits with different request IDs and paths.
 func hits(s *spool.Spool, n int, change ...func(*fleet.Event)) {
 	for i := range n {
 		ev := event("acme")
@@ -28,7 +28,7 @@ func hits(s *spool.Spool, n int, change ...func(*fleet.Event)) {
 	synctest.Wait()
 }
 
-func TestIdenticalHitsAreKeptFiveTimesAnHourAndCounted(t *testing.T) {
+func TestSampling_IdenticalHits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, p := open(t, t.TempDir(), "b1", sampling), &bus{}
 		stop := run(t, s, p)
@@ -50,20 +50,20 @@ func TestIdenticalHitsAreKeptFiveTimesAnHourAndCounted(t *testing.T) {
 		} {
 			before := len(p.ids())
 			if hits(s, 7, change); len(p.ids()) != before+5 {
-				t.Errorf("of 7 with another %s, %d are kept whole", name, len(p.ids())-before)
+				t.Errorf("7 hits with another %s: %d written in full, want 5", name, len(p.ids())-before)
 			}
 		}
 		time.Sleep(time.Hour)
 		before := len(p.ids())
 		if hits(s, 7); len(p.ids()) != before+5 {
-			t.Errorf("an hour later %d are kept whole", len(p.ids())-before)
+			t.Errorf("an hour later: %d written in full, want 5", len(p.ids())-before)
 		}
-		p.accounts(t)
+		p.accountedHits(t)
 	})
 }
 
-// Triggers count the different payloads of a client.
-func TestDifferentPayloadsAreKeptWhole(t *testing.T) {
+// Triggers count the distinct payloads of a client.
+func TestSampling_DistinctPayloads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, p := open(t, t.TempDir(), "b1", sampling), &bus{}
 		defer run(t, s, p)()
@@ -76,16 +76,16 @@ func TestDifferentPayloadsAreKeptWhole(t *testing.T) {
 			different[strings.Join(m.Event.Payloads, "")] = true
 		}
 		if len(different) != 20 || len(p.ids()) != 5+19 {
-			t.Errorf("%d events with %d payloads are kept whole", len(p.ids()), len(different))
+			t.Errorf("%d events with %d distinct payloads written in full", len(p.ids()), len(different))
 		}
-		p.accounts(t)
+		p.accountedHits(t)
 	})
 }
 
-func TestCountsOutliveTheWorker(t *testing.T) {
+func TestSampling_CountsSurviveRestart(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *spool.Spool){
-		"that is killed": func(_ *testing.T, s *spool.Spool) { s.Crash() },
-		"that ends": func(t *testing.T, s *spool.Spool) {
+		"crash": func(_ *testing.T, s *spool.Spool) { s.Crash() },
+		"close": func(t *testing.T, s *spool.Spool) {
 			if err := s.Close(); err != nil {
 				t.Error(err)
 			}
@@ -98,7 +98,7 @@ func TestCountsOutliveTheWorker(t *testing.T) {
 					s := open(t, dir, fmt.Sprint("b", boot), sampling)
 					stop := run(t, s, p)
 					hits(s, 50)
-					if boot == 2 { // all events are released: only notes are left in the file
+					if boot == 2 { // release all events, so only checkpoints remain in the file
 						ack(s, "m1", 1, "b2", 1<<40)
 					}
 					hits(s, 50)
@@ -108,15 +108,15 @@ func TestCountsOutliveTheWorker(t *testing.T) {
 				s := open(t, dir, "last", sampling)
 				defer run(t, s, p)()
 				synctest.Wait()
-				if got := p.accounts(t); got != 500 || len(p.ids()) != 30 {
-					t.Errorf("%d events tell of %d hits of 500", len(p.ids()), got)
+				if got := p.accountedHits(t); got != 500 || len(p.ids()) != 30 {
+					t.Errorf("%d events account for %d hits, want 500", len(p.ids()), got)
 				}
 			})
 		})
 	}
 }
 
-func TestWhenTheSpoolFillsTheLeastSevereIsLostFirst(t *testing.T) {
+func TestSpool_DropsLeastSevereFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), "b1", func(o *spool.Options) { o.MaxBytes = 1 << 20 })
 		defer run(t, s, &bus{down: true})()
@@ -134,7 +134,7 @@ func TestWhenTheSpoolFillsTheLeastSevereIsLostFirst(t *testing.T) {
 		}
 		for i, severity := range severities[1:] {
 			if full[severity] <= full[severities[i]] || full[severities[i]] == 0 {
-				t.Errorf("%s is lost from event %d on, %s from %d on", severities[i], full[severities[i]], severity, full[severity])
+				t.Errorf("%s was first dropped at event %d, %s at event %d", severities[i], full[severities[i]], severity, full[severity])
 			}
 		}
 	})

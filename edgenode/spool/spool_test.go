@@ -32,7 +32,7 @@ func event(tenant fleet.TenantID) fleet.Event {
 	}
 }
 
-// bus is JetStream as the spool sees it.
+// bus is a fake Publisher.
 type bus struct {
 	mu       sync.Mutex
 	down     bool
@@ -75,7 +75,7 @@ func (b *bus) set(down bool) {
 	b.down = down
 }
 
-// ids returns what arrived, sorted.
+// ids returns the sorted IDs of the received events.
 func (b *bus) ids() []fleet.EventID {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,7 +95,8 @@ func open(t *testing.T, dir, boot string, change ...func(*spool.Options)) *spool
 
 func openOn(t *testing.T, dir, boot string, d *spool.Disk, change ...func(*spool.Options)) *spool.Spool {
 	t.Helper()
-	o := spool.Options{Dir: dir, Node: "n1", Boot: boot, SampleAfter: math.MaxInt} // the events of most tests are all the same
+	// disable sampling, because most tests use identical events
+	o := spool.Options{Dir: dir, Node: "n1", Boot: boot, SampleAfter: math.MaxInt}
 	for _, c := range change {
 		c(&o)
 	}
@@ -123,7 +124,7 @@ func run(t *testing.T, s *spool.Spool, p spool.Publisher) (stop func()) {
 	return stop
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	deadline := time.NewTimer(20 * time.Second)
 	defer deadline.Stop()
@@ -132,13 +133,13 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline.C:
-			t.Fatalf("not within 20 s: %s", what)
+			t.Fatalf("timed out waiting for: %s", desc)
 		case <-tick.C:
 		}
 	}
 }
 
-// account returns the ledger of one tenant, after checking that all of it balances.
+// account checks that all ledgers balance and returns the ledger of tenant.
 func account(t *testing.T, s *spool.Spool, tenant fleet.TenantID) spool.Ledger {
 	t.Helper()
 	var found spool.Ledger
@@ -161,7 +162,7 @@ func ack(s *spool.Spool, member fleet.MemberID, voters int, boot string, through
 	s.Ack(fleet.EventAck{Member: member, Voters: voters, Boot: boot, Through: through})
 }
 
-func TestAnEventLeavesTheSpoolWhenAMajorityHoldsIt(t *testing.T) {
+func TestAck_ReleasesOnMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		s := open(t, dir, "b1")
@@ -180,12 +181,12 @@ func TestAnEventLeavesTheSpoolWhenAMajorityHoldsIt(t *testing.T) {
 			boot    string
 			through uint64
 		}{
-			"one of three":        {"m1", 3, "b1", 10},
-			"the same one again":  {"m1", 3, "b1", 10},
-			"of no voters":        {"m2", 0, "b1", 10},
-			"of another boot":     {"m2", 3, "b2", 10},
-			"of a nameless one":   {"", 3, "b1", 10},
-			"of one that is late": {"m3", 3, "b1", 0},
+			"one of three":    {"m1", 3, "b1", 10},
+			"duplicate":       {"m1", 3, "b1", 10},
+			"zero voters":     {"m2", 0, "b1", 10},
+			"other boot":      {"m2", 3, "b2", 10},
+			"empty member ID": {"", 3, "b1", 10},
+			"lagging member":  {"m3", 3, "b1", 0},
 		} {
 			ack(s, step.member, step.voters, step.boot, step.through)
 			if got := account(t, s, "acme"); got.Stored != 0 {
@@ -197,7 +198,7 @@ func TestAnEventLeavesTheSpoolWhenAMajorityHoldsIt(t *testing.T) {
 		if diff := cmp.Diff(want, account(t, s, "acme")); diff != "" {
 			t.Error(diff)
 		}
-		ack(s, "m2", 3, "b1", 3) // a watermark never goes back
+		ack(s, "m2", 3, "b1", 3) // the watermark never decreases
 		ack(s, "m2", 3, "b1", 1<<40)
 		if got := account(t, s, "acme"); got.Stored != 10 || got.Spooled != 0 {
 			t.Errorf("%+v", got)
@@ -207,12 +208,12 @@ func TestAnEventLeavesTheSpoolWhenAMajorityHoldsIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		if left, _ := filepath.Glob(filepath.Join(dir, "b*")); len(left) != 0 {
-			t.Errorf("an empty spool stays on disk: %v", left)
+			t.Errorf("empty spool was not deleted: %v", left)
 		}
 	})
 }
 
-func TestVotersAreTheMostThatAnyMemberCounts(t *testing.T) {
+func TestAck_UsesLargestVoterCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), "b1")
 		stop := run(t, s, &bus{})
@@ -231,7 +232,7 @@ func TestVotersAreTheMostThatAnyMemberCounts(t *testing.T) {
 	})
 }
 
-func TestWhatIsNotReleasedIsSentAgainEverMoreSlowly(t *testing.T) {
+func TestSend_ResendsWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), "b1", func(o *spool.Options) { o.ResendAfter = 10 * time.Second })
 		p := &bus{}
@@ -259,7 +260,7 @@ func TestWhatIsNotReleasedIsSentAgainEverMoreSlowly(t *testing.T) {
 	})
 }
 
-func TestEventsWaitWhileThePublisherIsAway(t *testing.T) {
+func TestSend_BuffersDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), "b1")
 		p := &bus{down: true}
@@ -276,12 +277,12 @@ func TestEventsWaitWhileThePublisherIsAway(t *testing.T) {
 		time.Sleep(11 * time.Second)
 		synctest.Wait()
 		if n := len(p.ids()); n != 1000 {
-			t.Errorf("%d events arrived", n)
+			t.Errorf("received %d events, want 1000", n)
 		}
 	})
 }
 
-func TestAWorkerDrainsWhatEarlierOnesLeft(t *testing.T) {
+func TestAdopt_DrainsEarlierBoots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		var want []fleet.EventID
@@ -313,12 +314,12 @@ func TestAWorkerDrainsWhatEarlierOnesLeft(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 		if left, _ := filepath.Glob(filepath.Join(dir, "b[12]")); len(left) != 0 {
-			t.Errorf("drained directories stay: %v", left)
+			t.Errorf("drained directories were not deleted: %v", left)
 		}
 	})
 }
 
-func TestALiveWorkersDirectoryIsLeftAloneUntilItEnds(t *testing.T) {
+func TestAdopt_SkipsLiveWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		older := open(t, dir, "b1")
@@ -331,7 +332,7 @@ func TestALiveWorkersDirectoryIsLeftAloneUntilItEnds(t *testing.T) {
 		defer stop()
 		time.Sleep(time.Minute)
 		if got := account(t, newer, "acme"); got.Detected != 0 || p.total() != 0 {
-			t.Fatalf("took a live worker's events: %+v", got)
+			t.Fatalf("adopted a live worker's events: %+v", got)
 		}
 		older.Append(event("acme"))
 		stopOlder()
@@ -346,19 +347,19 @@ func TestALiveWorkersDirectoryIsLeftAloneUntilItEnds(t *testing.T) {
 	})
 }
 
-func TestAUsedBootGetsASuffix(t *testing.T) {
+func TestOpen_SuffixesUsedBoot(t *testing.T) {
 	dir := t.TempDir()
 	long := strings.Repeat("b", 63)
-	for _, tc := range []struct{ ask, want string }{
+	for _, tc := range []struct{ boot, want string }{
 		{"b1", "b1"}, {"b1", "b1-2"}, {"b1", "b1-3"}, {long, long}, {long, long[:61] + "-2"},
 	} {
-		if got := open(t, dir, tc.ask).Boot(); got != tc.want {
-			t.Errorf("asked for %s: got %s, want %s", tc.ask, got, tc.want)
+		if got := open(t, dir, tc.boot).Boot(); got != tc.want {
+			t.Errorf("boot %s: got %s, want %s", tc.boot, got, tc.want)
 		}
 	}
 }
 
-func TestReleasedEventsAreNotSentAgainAfterARestart(t *testing.T) {
+func TestWatermark_SurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		s := open(t, dir, "b1")
@@ -377,7 +378,7 @@ func TestReleasedEventsAreNotSentAgainAfterARestart(t *testing.T) {
 	})
 }
 
-func TestReleasedSegmentsAreDeleted(t *testing.T) {
+func TestAck_DeletesReleasedSegments(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, "b1")
 	run(t, s, &bus{})
@@ -388,7 +389,7 @@ func TestReleasedSegmentsAreDeleted(t *testing.T) {
 		s.Append(ev)
 		eventually(t, "the queue has room", func() bool { return account(t, s, "acme").Detected+2000 > i })
 	}
-	eventually(t, "all are spooled", func() bool { return account(t, s, "acme").Spooled == n })
+	eventually(t, "all events are spooled", func() bool { return account(t, s, "acme").Spooled == n })
 	segments := func() int {
 		names, _ := filepath.Glob(filepath.Join(dir, "b1", "*.seg"))
 		return len(names)
@@ -398,11 +399,11 @@ func TestReleasedSegmentsAreDeleted(t *testing.T) {
 	}
 	ack(s, "m1", 1, "b1", n)
 	if segments() != 1 {
-		t.Errorf("%d segments after all was released", segments())
+		t.Errorf("%d segments after releasing all events, want 1", segments())
 	}
 }
 
-func TestAFullSpoolDropsAndTakesAgainWhenReleased(t *testing.T) {
+func TestSpool_DropsWhileFull(t *testing.T) {
 	s := open(t, t.TempDir(), "b1", func(o *spool.Options) { o.MaxBytes = 5 << 20 })
 	run(t, s, &bus{})
 	ev := event("acme")
@@ -412,7 +413,7 @@ func TestAFullSpoolDropsAndTakesAgainWhenReleased(t *testing.T) {
 		for range n {
 			s.Append(ev)
 		}
-		eventually(t, "all have a fate", func() bool { return account(t, s, "acme").Detected == before+n })
+		eventually(t, "all hits are accounted for", func() bool { return account(t, s, "acme").Detected == before+n })
 		return account(t, s, "acme")
 	}
 	full := fill(2000)
@@ -420,19 +421,20 @@ func TestAFullSpoolDropsAndTakesAgainWhenReleased(t *testing.T) {
 		t.Fatalf("%+v", full)
 	}
 	ack(s, "m1", 1, "b1", full.Spooled)
-	if after := fill(500); after.Spooled != 501 { // one is held to tell of those that were lost
+	if after := fill(500); after.Spooled != 501 { // one is the aggregate that carries the drop count
 		t.Errorf("%+v", after)
 	}
 }
 
-func TestWhatCannotBeKeptIsCountedByReason(t *testing.T) {
+func TestLedger_CountsDropsByReason(t *testing.T) {
 	tel := observability.Discard()
 	s := open(t, t.TempDir(), "b1", func(o *spool.Options) { o.Telemetry = tel })
-	for range 5000 { // nobody takes from the queue yet
+	for range 5000 { // the writer is not running yet
 		s.Append(event("acme"))
 	}
-	if got := account(t, s, "acme").Dropped[spool.DropQueue]; got != 5000-4096-1 { // one is held to tell of the others
-		t.Errorf("%d dropped for the queue", got)
+	// one is the aggregate that carries the drop count
+	if got := account(t, s, "acme").Dropped[spool.DropQueue]; got != 5000-4096-1 {
+		t.Errorf("%d dropped by the queue", got)
 	}
 	stop := run(t, s, &bus{})
 	eventually(t, "the queue is written", func() bool { return account(t, s, "acme").Spooled == 4097 })
@@ -458,7 +460,7 @@ func TestWhatCannotBeKeptIsCountedByReason(t *testing.T) {
 	}
 }
 
-func TestOptionsAreRefusedWithTheField(t *testing.T) {
+func TestOpen_InvalidOptions(t *testing.T) {
 	good := spool.Options{Dir: t.TempDir(), Node: "n1", Boot: "b1"}
 	for field, change := range map[string]func(*spool.Options){
 		"dir":          func(o *spool.Options) { o.Dir = "" },
@@ -479,6 +481,6 @@ func TestOptionsAreRefusedWithTheField(t *testing.T) {
 	}
 	good.Dir = file
 	if _, err := spool.Open(good); err == nil {
-		t.Error("a file was opened as a spool directory")
+		t.Error("Open succeeded on a regular file")
 	}
 }

@@ -287,7 +287,7 @@ func (w *worker) openSession() error {
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Config.SessionDir(),
 		Members: trust.Members, ControlPlane: o.Config.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
-		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.MissingCertificates, OriginsOut: w.proxy.EjectedOrigins, Uninspected: w.proxy.Uninspected, Rejected: w.store.Rejected, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
+		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, MissingCertificates: w.proxy.MissingCertificates, EjectedOrigins: w.proxy.EjectedOrigins, Uninspected: w.proxy.Uninspected, Rejected: w.store.Rejected, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
 		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, SupervisorReport: w.supervisorReport.Load, HealthMetrics: w.healthMetrics, OnMemberMessage: w.relayed.put,
 		PollInterval: o.Config.PollInterval, HeartbeatInterval: o.Config.HeartbeatInterval, Telemetry: o.Telemetry,
 	})

@@ -27,7 +27,7 @@ type Options struct {
 	Boot string
 	// Instance identifies this run of the supervisor. It may be empty.
 	Instance string
-	// Stop is closed to request a graceful stop. Run then serves for another LeaveDNS period, so resolver caches can
+	// Stop is closed to request a graceful stop. Run then serves for another DNSDrainDelay period, so resolver caches can
 	// expire, before it drains. It is optional. Canceling the context drains immediately.
 	Stop <-chan struct{}
 	// Ready is called once, after the worker has loaded its state. It blocks until the worker may report for the node.

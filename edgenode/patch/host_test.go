@@ -13,9 +13,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// node is what the commands of the settings do to the simulated host. It kills who patches at the moment that the file die names, once; a reboot always
-// does, and gives the host another boot id.
-const node = `
+// nodeScript implements the stop, start and reboot commands for the simulated node. It kills the patcher once, at the
+// moment named in the file "die". A reboot always kills it and changes the boot ID.
+const nodeScript = `
 work=$(dirname "$0")
 die() {
 	if [ "$(cat "$work/die" 2>/dev/null)" = "$1" ]; then
@@ -47,7 +47,7 @@ esac
 die "after $1"
 `
 
-// edge is a host with an edge node and liba 1.0.
+// edge is a simulated node with liba 1.0 and libb 1.0 installed.
 type edge struct {
 	*root
 }
@@ -58,7 +58,7 @@ func newEdge(t *testing.T) edge {
 	if err := os.Mkdir(filepath.Join(e.Work, "patch"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	e.Write("../node.sh", node)
+	e.Write("../node.sh", nodeScript)
 	e.Write("../up", "")
 	e.AddPackage("stable", "liba", "1.0", "", "")
 	e.AddPackage("stable", "libb", "1.0", "", "")
@@ -80,8 +80,8 @@ func newEdge(t *testing.T) edge {
 			_ = c.Close()
 		}
 	}()
-	t.Setenv(nodeVariable, l.Addr().String())
-	t.Setenv(workVariable, e.Work)
+	t.Setenv(nodeEnv, l.Addr().String())
+	t.Setenv(workEnv, e.Work)
 	return e
 }
 
@@ -90,8 +90,9 @@ func (e edge) serves() bool {
 	return err == nil
 }
 
-// patches begins with a plan, and goes on like systemd after each reboot and each kill. It returns what the last program said, and how it ended.
-func (e edge) patches(p fleet.PatchPlan) (string, error) {
+// apply starts a plan and, like systemd, resumes it after each reboot or kill. It returns the output and result of the
+// last run.
+func (e edge) apply(p fleet.PatchPlan) (string, error) {
 	e.t.Helper()
 	b, err := json.Marshal(p)
 	if err != nil {
@@ -109,11 +110,11 @@ func (e edge) patches(p fleet.PatchPlan) (string, error) {
 			return string(out), err
 		}
 		args = nil
-		if e.report().State == "" { // it was killed before it began
+		if e.report().State == "" { // killed before the plan started
 			args = []string{filepath.Join(e.Work, "plan.json")}
 		}
 	}
-	e.t.Fatal("it was killed five times")
+	e.t.Fatal("patcher was killed five times")
 	return "", nil
 }
 
@@ -130,7 +131,7 @@ func plan(reboot bool, packages ...string) fleet.PatchPlan {
 
 const installed = "liba 1.0\nlibb 1.0\n"
 
-func TestAPlanIsAppliedOnceWheneverWhoAppliesItIsKilled(t *testing.T) {
+func TestApply_ResumesAfterKill(t *testing.T) {
 	for _, moment := range []string{
 		"never", "before fetching", "before stop", "after stop", "before installing", "patcher", "dpkg", "before reboot", "before start", "after start",
 	} {
@@ -141,11 +142,11 @@ func TestAPlanIsAppliedOnceWheneverWhoAppliesItIsKilled(t *testing.T) {
 			e.AddPackage("stable-security", "libb", "1.1", "", "")
 			e.Write("../die", moment)
 			p := plan(true, "liba=1.1")
-			if said, err := e.patches(p); err != nil {
-				t.Fatalf("%v: %s", err, said)
+			if output, err := e.apply(p); err != nil {
+				t.Fatalf("%v: %s", err, output)
 			}
 			if r := e.report(); r.Plan != "july" || r.State != fleet.PatchDone || r.Reason != "" || !e.serves() {
-				t.Errorf("%+v, serves: %v", r, e.serves())
+				t.Errorf("%+v, serving: %v", r, e.serves())
 			}
 			if got := e.Read("log"); got != installed+"liba 1.1\n" {
 				t.Errorf("installed, in order:\n%s", got)
@@ -154,28 +155,29 @@ func TestAPlanIsAppliedOnceWheneverWhoAppliesItIsKilled(t *testing.T) {
 				t.Errorf("%d reboots", strings.Count(got, "\n"))
 			}
 			if moment != "never" && e.Read("../die") != "" {
-				t.Error("nothing was killed")
+				t.Error("patcher was not killed")
 			}
-			if _, err := e.patches(p); err != nil || e.Read("log") != installed+"liba 1.1\n" || e.Read("../boots") != "boot\n" {
-				t.Errorf("the same plan again: %v", err)
+			if _, err := e.apply(p); err != nil || e.Read("log") != installed+"liba 1.1\n" || e.Read("../boots") != "boot\n" {
+				t.Errorf("reapplying the plan: %v", err)
 			}
 		})
 	}
 }
 
-func TestAPlanThatFailsLeavesTheNodeServingIfItCan(t *testing.T) {
+func TestApply_FailureRestartsNode(t *testing.T) {
 	for name, test := range map[string]struct {
-		plan fleet.PatchPlan
-		says string
-		// log is what was installed besides, stopped whether the node left DNS, and serves whether it came back.
+		plan       fleet.PatchPlan
+		wantReason string
+		// log lists additional installs, stopped is whether the node was stopped, and serves is whether it serves
+		// afterward.
 		log             string
 		stopped, serves bool
 	}{
-		"a package that there is not":        {plan(false, "liba=9"), "Version '9' for 'liba' was not found", "", false, true},
-		"another system":                     {fleet.PatchPlan{Name: "july", OS: "debian 11", Packages: []fleet.PackageVersion{{Name: "liba", Version: "1.1"}}}, "this host has debian 12", "", false, true},
-		"more than it names":                 {plan(false, "needy=1.0"), "would also change liba (1.1)", "", false, true},
-		"a package that cannot be installed": {plan(true, "broken=1.0"), "broken", "", true, true},
-		"a node that does not come back":     {plan(false, "deadly=1.0"), "the node does not serve", "deadly 1.0\n", true, false},
+		"unknown version":       {plan(false, "liba=9"), "Version '9' for 'liba' was not found", "", false, true},
+		"wrong OS":              {fleet.PatchPlan{Name: "july", OS: "debian 11", Packages: []fleet.PackageVersion{{Name: "liba", Version: "1.1"}}}, "this node runs debian 12", "", false, true},
+		"unlisted dependency":   {plan(false, "needy=1.0"), "would also change liba (1.1)", "", false, true},
+		"install fails":         {plan(true, "broken=1.0"), "broken", "", true, true},
+		"node does not restart": {plan(false, "deadly=1.0"), "the node is not serving", "deadly 1.0\n", true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t)
@@ -183,14 +185,14 @@ func TestAPlanThatFailsLeavesTheNodeServingIfItCan(t *testing.T) {
 			e.AddPackage("stable", "needy", "1.0", "liba (>= 1.1)", "")
 			e.AddPackage("stable", "broken", "1.0", "", "exit 1")
 			e.AddPackage("stable", "deadly", "1.0", "", `echo 'touch "$(dirname "$0")/stopped"; [ $1 = stop ]' > "$DPKG_ROOT/../node.sh"`)
-			e.Write("../node.sh", "touch \"$(dirname \"$0\")/stopped\"\n"+node)
-			said, err := e.patches(test.plan)
-			if r := e.report(); err == nil || r.State != fleet.PatchFailed || !strings.Contains(r.Reason, test.says) || !strings.Contains(said, test.says) {
-				t.Errorf("%v: %+v: %s", err, r, said)
+			e.Write("../node.sh", "touch \"$(dirname \"$0\")/stopped\"\n"+nodeScript)
+			output, err := e.apply(test.plan)
+			if r := e.report(); err == nil || r.State != fleet.PatchFailed || !strings.Contains(r.Reason, test.wantReason) || !strings.Contains(output, test.wantReason) {
+				t.Errorf("%v: %+v: %s", err, r, output)
 			}
-			_, failed := os.Stat(filepath.Join(e.Work, "stopped"))
-			if (failed == nil) != test.stopped || e.serves() != test.serves {
-				t.Errorf("stopped: %v, serves: %v", failed == nil, e.serves())
+			_, statErr := os.Stat(filepath.Join(e.Work, "stopped"))
+			if (statErr == nil) != test.stopped || e.serves() != test.serves {
+				t.Errorf("stopped: %v, serving: %v", statErr == nil, e.serves())
 			}
 			if got := e.Read("log"); got != installed+test.log || e.Read("../boots") != "" {
 				t.Errorf("installed, in order:\n%s; boots: %q", got, e.Read("../boots"))
@@ -199,17 +201,17 @@ func TestAPlanThatFailsLeavesTheNodeServingIfItCan(t *testing.T) {
 	}
 }
 
-func TestANodeThatDoesNotStartAtOnceIsStartedAgain(t *testing.T) {
+func TestApply_RetriesStart(t *testing.T) {
 	e := newEdge(t)
 	e.AddPackage("stable-security", "liba", "1.1", "", "")
-	e.Write("../node.sh", "if [ $1 = start ] && [ ! -e \"$(dirname \"$0\")/tried\" ]; then touch \"$(dirname \"$0\")/tried\"; exit 1; fi\n"+node)
-	if said, err := e.patches(plan(false, "liba=1.1")); err != nil || !e.serves() || e.report().State != fleet.PatchDone {
-		t.Errorf("%v: %+v: %s", err, e.report(), said)
+	e.Write("../node.sh", "if [ $1 = start ] && [ ! -e \"$(dirname \"$0\")/tried\" ]; then touch \"$(dirname \"$0\")/tried\"; exit 1; fi\n"+nodeScript)
+	if output, err := e.apply(plan(false, "liba=1.1")); err != nil || !e.serves() || e.report().State != fleet.PatchDone {
+		t.Errorf("%v: %+v: %s", err, e.report(), output)
 	}
 }
 
-// Nobody else starts the node again when who patches dies after it was stopped.
-func TestSystemdHasWhoPatchesGoOnAfterItDied(t *testing.T) {
+// If the patcher dies after stopping the node, only a restarted patcher will start it again.
+func TestPatchService_RestartsOnFailure(t *testing.T) {
 	b, err := os.ReadFile("../../deploy/systemd/edgefleet-patch.service")
 	if err != nil || !strings.Contains(string(b), "\nRestart=on-failure\n") || !strings.Contains(string(b), "\nStartLimitIntervalSec=0\n") {
 		t.Errorf("%v\n%s", err, b)

@@ -16,30 +16,31 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// With a directory in workVariable the test binary patches the host there, as 'edgesupervisor patch' does. patcherVariable has its process id.
+// If workEnv is set, the test binary patches the simulated node in that directory, like 'edgesupervisor patch'.
+// patcherEnv contains its process ID.
 const (
-	workVariable    = "EDGEFLEET_TEST_WORK"
-	patcherVariable = "EDGEFLEET_TEST_PATCHER"
-	nodeVariable    = "EDGEFLEET_TEST_NODE"
+	workEnv    = "EDGEFLEET_TEST_WORK"
+	patcherEnv = "EDGEFLEET_TEST_PATCHER"
+	nodeEnv    = "EDGEFLEET_TEST_NODE"
 )
 
 func TestMain(m *testing.M) {
-	work := os.Getenv(workVariable)
+	work := os.Getenv(workEnv)
 	if work == "" {
 		os.Exit(m.Run())
 	}
-	if err := patcher(work); err != nil {
+	if err := runPatcher(work); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-// patcher applies the plan in the file that is its argument, or goes on.
-func patcher(work string) error {
-	if err := os.Setenv(patcherVariable, strconv.Itoa(os.Getpid())); err != nil {
+// runPatcher applies the plan in the file given as its argument, or resumes without an argument.
+func runPatcher(work string) error {
+	if err := os.Setenv(patcherEnv, strconv.Itoa(os.Getpid())); err != nil {
 		return err
 	}
-	h := host(work)
+	h := newPatcher(work)
 	if len(os.Args) < 2 {
 		return h.Resume(context.Background())
 	}
@@ -54,13 +55,13 @@ func patcher(work string) error {
 	return h.Apply(context.Background(), p)
 }
 
-// host is the simulated one in a directory: its node serves while the file up is there.
-func host(work string) *patch.Patcher {
-	command := func(what string) []string { return []string{"/bin/sh", filepath.Join(work, "node.sh"), what} }
+// newPatcher returns a Patcher for the simulated node in work, which serves while the file "up" exists.
+func newPatcher(work string) *patch.Patcher {
+	command := func(action string) []string { return []string{"/bin/sh", filepath.Join(work, "node.sh"), action} }
 	return &patch.Patcher{
 		Dir: filepath.Join(work, "patch"), System: patch.System{Root: filepath.Join(work, "root"), PlansDir: filepath.Join(work, "patch")},
 		Stop: command("stop"), Start: command("start"), Reboot: command("reboot"),
-		CheckServing: func(ctx context.Context) error { return handoff.Ping(ctx, os.Getenv(nodeVariable)) },
+		CheckServing: func(ctx context.Context) error { return handoff.Ping(ctx, os.Getenv(nodeEnv)) },
 		Log:          slog.New(slog.NewTextHandler(os.Stderr, nil)), StartTimeout: 10 * time.Second,
 	}
 }

@@ -13,29 +13,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T) {
+func TestApplyRequest_OnceAndOnlyIfSigned(t *testing.T) {
 	e := newEdge(t)
 	e.AddPackage("stable-security", "liba", "1.1", "", "")
 	const before, after = installed, installed + "liba 1.1\n"
-	denied := fleet.NewError(fleet.ErrDenied, "plan", "people never signed it")
+	denied := fleet.NewError(fleet.ErrDenied, "plan", "plan is not signed")
 	for _, test := range []struct {
-		name   string
-		order  uint64
-		life   time.Duration
-		signed error
-		state  fleet.PatchState
-		// did is the order that the host reports then.
-		did uint64
-		log string
+		name       string
+		generation uint64
+		ttl        time.Duration
+		verifyErr  error
+		state      fleet.PatchState
+		// wantGeneration is the assignment generation that the node reports afterward.
+		wantGeneration uint64
+		log            string
 	}{
-		{"too late", 5, -time.Second, nil, "", 0, before},
-		{"a plan that nobody signed", 6, time.Hour, denied, fleet.PatchFailed, 6, before},
-		{"the same order, and the plan is signed now", 6, time.Hour, nil, fleet.PatchFailed, 6, before},
-		{"the next order", 7, time.Hour, nil, fleet.PatchDone, 7, after},
-		{"an order of before", 6, time.Hour, denied, fleet.PatchDone, 7, after},
-		{"a plan that is done already", 8, time.Hour, nil, fleet.PatchDone, 8, after},
+		{"expired", 5, -time.Second, nil, "", 0, before},
+		{"unsigned plan", 6, time.Hour, denied, fleet.PatchFailed, 6, before},
+		{"same assignment, now signed", 6, time.Hour, nil, fleet.PatchFailed, 6, before},
+		{"next assignment", 7, time.Hour, nil, fleet.PatchDone, 7, after},
+		{"older assignment", 6, time.Hour, denied, fleet.PatchDone, 7, after},
+		{"already applied", 8, time.Hour, nil, fleet.PatchDone, 8, after},
 	} {
-		r := patch.Request{Plan: "july", Digest: fleet.DigestOf(nil), AssignmentVersion: fleet.Version{Incarnation: 1, Generation: test.order}, Expires: time.Now().Add(test.life)}
+		r := patch.Request{Plan: "july", Digest: fleet.DigestOf(nil), AssignmentVersion: fleet.Version{Incarnation: 1, Generation: test.generation}, Expires: time.Now().Add(test.ttl)}
 		path := filepath.Join(e.Work, "request.json")
 		if err := r.Write(path); err != nil {
 			t.Fatal(err)
@@ -44,31 +44,31 @@ func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T)
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = host(e.Work).ApplyRequest(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.signed })
+		err = newPatcher(e.Work).ApplyRequest(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.verifyErr })
 		got := e.report()
-		if got.State != test.state || got.Assignment.Generation != test.did || e.Read("log") != test.log || !e.serves() {
+		if got.State != test.state || got.Assignment.Generation != test.wantGeneration || e.Read("log") != test.log || !e.serves() {
 			t.Errorf("%s: %v: %+v; installed, in order:\n%s", test.name, err, got, e.Read("log"))
 		}
-		if refused := got.State == fleet.PatchFailed; refused != strings.Contains(got.Reason, "people never signed it") {
+		if failed := got.State == fleet.PatchFailed; failed != strings.Contains(got.Reason, "plan is not signed") {
 			t.Errorf("%s: %+v", test.name, got)
 		}
 	}
 }
 
-func TestARequestThatIsNoneTellsNothingOfWhatRootMayRead(t *testing.T) {
+func TestReadRequest_DoesNotLeakFiles(t *testing.T) {
 	dir := t.TempDir()
 	path, secret := filepath.Join(dir, "request.json"), filepath.Join(dir, "shadow")
 	if err := os.WriteFile(secret, []byte("sesame"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for name, make := range map[string]func() error{
-		"a link to another file": func() error { return os.Symlink(secret, path) },
-		"another file":           func() error { return os.Link(secret, path) },
-		"a pipe":                 func() error { return syscall.Mkfifo(path, 0o600) },
-		"a directory":            func() error { return os.Mkdir(path, 0o700) },
-		"an option for apt-get":  func() error { return patch.Request{Plan: "--purge", Digest: fleet.DigestOf(nil)}.Write(path) },
+	for name, create := range map[string]func() error{
+		"symlink":          func() error { return os.Symlink(secret, path) },
+		"hard link":        func() error { return os.Link(secret, path) },
+		"FIFO":             func() error { return syscall.Mkfifo(path, 0o600) },
+		"directory":        func() error { return os.Mkdir(path, 0o700) },
+		"option injection": func() error { return patch.Request{Plan: "--purge", Digest: fleet.DigestOf(nil)}.Write(path) },
 	} {
-		if err := make(); err != nil {
+		if err := create(); err != nil {
 			t.Fatal(err)
 		}
 		if r, err := patch.ReadRequest(path); err == nil || strings.Contains(err.Error(), "sesame") || r != (patch.Request{}) {

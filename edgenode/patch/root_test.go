@@ -11,13 +11,13 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/patch/patchtest"
 )
 
-// root is a system of its own.
+// root is an isolated Debian root.
 type root struct {
 	*patchtest.Root
 	t *testing.T
 }
 
-// newRoot makes a system, and has apt-get and dpkg of this process work on it.
+// newRoot creates a root and directs this process's apt-get and dpkg to it.
 func newRoot(t *testing.T) *root {
 	t.Helper()
 	r := &root{patchtest.New(t), t}

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
+func TestSystem_CountsPendingUpdates(t *testing.T) {
 	r := newRoot(t)
 	r.AddPackage("stable", "liba", "1.0", "", "")
 	r.AddPackage("stable", "libb", "1.0", "", "")
@@ -24,10 +24,10 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 		return s.Read()
 	}
 	if got := s.Read(); got.Counted || got.OS != "debian 12" || got.Kernel == "" || got.PackagesAt.IsZero() || got.PackageListsUpdatedAt.IsZero() || got.Validate() != nil {
-		t.Errorf("before it was counted: %+v", got)
+		t.Errorf("before Count: %+v", got)
 	}
 	if got := counts(monday); !got.Counted || got.Security.Count+got.Other.Count > 0 {
-		t.Errorf("nothing waits: %+v", got)
+		t.Errorf("no pending updates: %+v", got)
 	}
 
 	r.AddPackage("stable-security", "liba", "1.1", "new", "")
@@ -36,12 +36,12 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	r.Run("apt-get", "update")
 	r.touch("var/lib/apt/lists", monday)
 	if got := counts(monday.Add(59 * time.Minute)); got.Security.Count > 0 {
-		t.Errorf("it was counted twice in an hour: %+v", got)
+		t.Errorf("counted twice within an hour: %+v", got)
 	}
 	tuesday, wednesday := monday.AddDate(0, 0, 1), monday.AddDate(0, 0, 2)
 	want := fleet.PendingUpdates{Count: 1, Since: tuesday}
 	if got := counts(tuesday); got.Security != want || got.Other != want {
-		t.Errorf("one security update and another one: %+v", got)
+		t.Errorf("one security update and one other update: %+v", got)
 	}
 
 	r.AddPackage("stable-security", "liba", "1.2", "new", "")
@@ -49,24 +49,24 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	r.Run("apt-get", "update")
 	r.touch("var/lib/apt/lists", tuesday)
 	if diff := cmp.Diff(fleet.PendingUpdates{Count: 2, Since: tuesday}, counts(wednesday).Security); diff != "" {
-		t.Errorf("a newer update does not begin anew: %s", diff)
+		t.Errorf("a newer update reset Since: %s", diff)
 	}
 }
 
-func TestAHostThatInstalledAKernelNeedsAReboot(t *testing.T) {
+func TestSystem_RebootRequired(t *testing.T) {
 	r := newRoot(t)
 	if got := r.system().Read().RebootSince; !got.IsZero() {
-		t.Errorf("without a reason: %s", got)
+		t.Errorf("RebootSince = %s, want zero", got)
 	}
 	r.Write("boot/vmlinuz-6.1.0-31-amd64", "")
-	r.touch("boot/vmlinuz-6.1.0-31-amd64", time.Now().AddDate(-1, 0, 0)) // when it was built
+	r.touch("boot/vmlinuz-6.1.0-31-amd64", time.Now().AddDate(-1, 0, 0)) // the build time
 	if got := r.system().Read().RebootSince; time.Since(got) > time.Hour {
-		t.Errorf("a kernel was installed now, and the host says %s", got)
+		t.Errorf("after installing a kernel: RebootSince = %s", got)
 	}
-	asked := time.Date(2027, 7, 5, 12, 0, 0, 0, time.UTC)
+	requested := time.Date(2027, 7, 5, 12, 0, 0, 0, time.UTC)
 	r.Write("run/reboot-required", "")
-	r.touch("run/reboot-required", asked)
-	if got := r.system().Read().RebootSince; !got.Equal(asked) {
-		t.Errorf("a package asked for a reboot, and the host says %s", got)
+	r.touch("run/reboot-required", requested)
+	if got := r.system().Read().RebootSince; !got.Equal(requested) {
+		t.Errorf("after reboot-required: RebootSince = %s", got)
 	}
 }

@@ -56,10 +56,10 @@ type Options struct {
 	// Usage returns the usage of one host, if any. Sending one host per report bounds the traffic regardless of the
 	// number of hosts. It is optional.
 	Usage func() (fleet.HostUsage, bool)
-	// Uncertified returns the hosts that clients requested but that have no certificate. It is optional.
-	Uncertified func() []fleet.HostName
-	// OriginsOut returns the origins that are currently out of rotation. It is optional.
-	OriginsOut func() []fleet.EjectedOrigin
+	// MissingCertificates returns the hosts that clients requested but that have no certificate. It is optional.
+	MissingCertificates func() []fleet.HostName
+	// EjectedOrigins returns the origins that are currently ejected. It is optional.
+	EjectedOrigins func() []fleet.EjectedOrigin
 	// Uninspected returns the totals of requests that got no inspection slot. It is optional.
 	Uninspected func() []fleet.HostUninspected
 	// Spooled returns the totals of hits whose events are not yet stored. It is optional.
@@ -107,14 +107,14 @@ func (o Options) withDefaults() Options {
 	if o.Uninspected == nil {
 		o.Uninspected = func() []fleet.HostUninspected { return nil }
 	}
-	if o.OriginsOut == nil {
-		o.OriginsOut = func() []fleet.EjectedOrigin { return nil }
+	if o.EjectedOrigins == nil {
+		o.EjectedOrigins = func() []fleet.EjectedOrigin { return nil }
 	}
 	if o.Rejected == nil {
 		o.Rejected = func() []fleet.BundleRejection { return nil }
 	}
-	if o.Uncertified == nil {
-		o.Uncertified = func() []fleet.HostName { return nil }
+	if o.MissingCertificates == nil {
+		o.MissingCertificates = func() []fleet.HostName { return nil }
 	}
 	if o.SupervisorReport == nil {
 		o.SupervisorReport = func() *fleet.SupervisorReport { return nil }

@@ -16,7 +16,7 @@ func TestHeartbeat_ReportsMissingCertificateOnce(t *testing.T) {
 	var waiting []fleet.HostName
 	change := func(o *session.Options) {
 		o.HeartbeatInterval, o.PollInterval = 5*time.Second, 10*time.Minute
-		o.Uncertified = func() []fleet.HostName {
+		o.MissingCertificates = func() []fleet.HostName {
 			mu.Lock()
 			defer mu.Unlock()
 			out := waiting

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// FuzzBundle feeds tenants' bundles of every kind, as a control plane with a fault would sign them.
+// FuzzBundle decodes arbitrary tenant bundles of every kind, as a faulty control plane might sign them.
 func FuzzBundle(f *testing.F) {
 	for _, seed := range []any{
 		hosts("acme", "api.example.com"), ruleset("a+b"),
@@ -31,14 +31,14 @@ func FuzzBundle(f *testing.F) {
 	})
 }
 
-func FuzzHeadsFile(f *testing.F) {
+func FuzzManifestsFile(f *testing.F) {
 	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""}}}}`))
 	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":null,"previous":null}},"envelopes":[{}]}`))
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, b []byte) {
 		write(t, dir, "manifests.json", string(b))
-		if err := state.DecodeHeads(dir); err != nil && !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("not recognised as damage: %v", err)
+		if err := state.DecodeManifests(dir); err != nil && !errors.Is(err, fleet.ErrCorrupt) {
+			t.Errorf("got %v, want ErrCorrupt", err)
 		}
 	})
 }

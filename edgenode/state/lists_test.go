@@ -9,13 +9,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestOfAListOnlyWhatChangedIsFetched(t *testing.T) {
+func TestApply_FetchesOnlyChangedListChunks(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	c.apply(e, nil, c.head(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))))
+	c.apply(e, nil, c.manifest(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))))
 	next := c.lists("192.0.2.9", "198.51.100.0/24")
 	before := len(c.fetched)
-	if r := c.apply(e, nil, c.head(fleet.ManifestLists, 2, oneTenant(next))); len(r) != 1 || r[0].Reason != "" {
+	if r := c.apply(e, nil, c.manifest(fleet.ManifestLists, 2, oneTenant(next))); len(r) != 1 || r[0].Reason != "" {
 		t.Fatal(r)
 	}
 	fetched := c.fetched[before:]
@@ -30,11 +30,11 @@ func TestOfAListOnlyWhatChangedIsFetched(t *testing.T) {
 	}
 	bad := next
 	bad.Feeds = []fleet.BundleFeed{{List: "black"}}
-	c.apply(e, nil, c.head(fleet.ManifestLists, 3, oneTenant(bad)))
-	if refused := e.Rejected(); len(refused) != 1 || refused[0].Reason == "" {
-		t.Error("a list that there is not was taken", refused)
+	c.apply(e, nil, c.manifest(fleet.ManifestLists, 3, oneTenant(bad)))
+	if rejected := e.Rejected(); len(rejected) != 1 || rejected[0].Reason == "" {
+		t.Error("unknown list was not rejected:", rejected)
 	}
 	if e.Snapshot().Lists["acme"] != lists {
-		t.Error("lists that were refused changed what is served")
+		t.Error("rejected lists changed the served state")
 	}
 }

@@ -23,7 +23,7 @@ import (
 
 var wafEngine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{}) })
 
-// vendor makes releases; one of its two keys is enough.
+// vendor creates releases. Either of its two keys is sufficient.
 type vendor struct {
 	*control
 	keys []ed25519.PrivateKey
@@ -40,7 +40,7 @@ func newVendor(t *testing.T) *vendor {
 	return v
 }
 
-// release makes a release that finds the usual attacks, and a word of its own.
+// release creates a release that detects common attacks and word.
 func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *fleet.SignedRelease {
 	v.t.Helper()
 	content, err := managed.Content{Files: map[string]string{"REQUEST-942.conf": `SecRule ARGS "@rx (?i)union|script|passwd|` + word + `" "id:942100,phase:2,pass,log,t:none,msg:'Found',tag:'attack-sqli',severity:2,setvar:tx.blocking_inbound_anomaly_score=5"`}}.Encode()
@@ -67,7 +67,7 @@ func digest(t *testing.T, s *fleet.SignedRelease) fleet.Digest {
 	return r.Digest
 }
 
-func (v *vendor) head(generation uint64, b fleet.ManagedBundle) fleet.SignedManifest {
+func (v *vendor) manifest(generation uint64, b fleet.ManagedBundle) fleet.SignedManifest {
 	v.t.Helper()
 	raw, err := json.Marshal(b)
 	if err != nil {
@@ -99,8 +99,8 @@ func (v *vendor) open(dir string) edge {
 	return edge{s, table}
 }
 
-// runs is the version that judges, and whether it finds the word.
-func runs(t *testing.T, e edge, word string) (version string, found bool) {
+// inspect returns the active release version and whether it detects word.
+func inspect(t *testing.T, e edge, word string) (version string, found bool) {
 	t.Helper()
 	engine, err := wafEngine()
 	if err != nil {
@@ -112,109 +112,109 @@ func runs(t *testing.T, e edge, word string) (version string, found bool) {
 	return d.Managed.Release, d.Block
 }
 
-func TestANodeRunsTheReleaseThatItsHeadNames(t *testing.T) {
+func TestManaged_RunsAssignedRelease(t *testing.T) {
 	v, dir := newVendor(t), t.TempDir()
 	e := v.open(dir)
-	if version, found := runs(t, e, "xyzzy"); version != fleet.BuiltIn || found {
-		t.Fatalf("before any release it runs %s, found %t", version, found)
+	if version, found := inspect(t, e, "xyzzy"); version != fleet.BuiltIn || found {
+		t.Fatalf("before any release: version %s, found %t", version, found)
 	}
 	one, two := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.1.0", "plugh", v.keys[1])
 	for _, step := range []struct {
 		name, version, word string
 		bundle              fleet.ManagedBundle
 	}{
-		{"the group's release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
+		{"group release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
 		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Canary: two}},
 		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Canary: two}},
-		{"the canary's release was withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{digest(t, two)}}},
+		{"canary release withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{digest(t, two)}}},
 	} {
 		generation := e.Snapshot().Versions[fleet.ManifestManaged].Generation + 1
-		reports := v.apply(e, nil, v.head(generation, step.bundle))
-		version, found := runs(t, e, step.word)
+		reports := v.apply(e, nil, v.manifest(generation, step.bundle))
+		version, found := inspect(t, e, step.word)
 		if len(reports) != 1 || reports[0].Reason != "" || version != step.version || !found {
-			t.Fatalf("%s: it runs %s, found %t: %+v", step.name, version, found, reports)
+			t.Fatalf("%s: version %s, found %t: %+v", step.name, version, found, reports)
 		}
 	}
-	if version, found := runs(t, v.open(dir), "xyzzy"); version != "1.0.0" || !found {
-		t.Errorf("started anew without the control plane it runs %s, found %t", version, found)
+	if version, found := inspect(t, v.open(dir), "xyzzy"); version != "1.0.0" || !found {
+		t.Errorf("after an offline restart: version %s, found %t", version, found)
 	}
-	if reports := v.apply(e, nil, v.head(9, fleet.ManagedBundle{})); len(reports) != 1 || reports[0].Reason != "" {
+	if reports := v.apply(e, nil, v.manifest(9, fleet.ManagedBundle{})); len(reports) != 1 || reports[0].Reason != "" {
 		t.Fatalf("%+v", reports)
 	}
-	if version, _ := runs(t, e, "xyzzy"); version != fleet.BuiltIn {
-		t.Errorf("a group without a release runs %s", version)
+	if version, _ := inspect(t, e, "xyzzy"); version != fleet.BuiltIn {
+		t.Errorf("without a release: version %s, want built-in", version)
 	}
 }
 
-func TestANodeNeverRunsAReleaseThatItMustNot(t *testing.T) {
+func TestManaged_RejectsUntrustedRelease(t *testing.T) {
 	v := newVendor(t)
 	good, stranger := v.release("1.0.0", "xyzzy", v.keys[0]), newVendor(t)
 	stranger.keys[0] = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	withdrawn := v.release("1.1.0", "plugh", v.keys[0])
-	damaged := v.release("1.2.0", "damaged", v.keys[0])
-	v.blobs[digest(t, damaged)] = []byte("other rules")
+	corrupt := v.release("1.2.0", "damaged", v.keys[0])
+	v.blobs[digest(t, corrupt)] = []byte("other rules")
 	changed := *v.release("1.3.0", "changed", v.keys[0])
 	changed.Statement = []byte(strings.Replace(string(changed.Statement), "1.3.0", "1.4.0", 1))
 	blind := v.release("1.5.0", "blind", v.keys[0])
 	for name, test := range map[string]struct {
-		bundle fleet.ManagedBundle
-		says   string
+		bundle     fleet.ManagedBundle
+		wantReason string
 	}{
-		"one that nobody signed":          {fleet.ManagedBundle{Release: v.release("2.0.0", "a")}, "signed by 0"},
-		"one that strangers signed":       {fleet.ManagedBundle{Release: v.release("2.0.0", "b", stranger.keys[0])}, "signed by 0"},
-		"one whose statement was changed": {fleet.ManagedBundle{Release: &changed}, "signed by 0"},
-		"one that was withdrawn":          {fleet.ManagedBundle{Release: withdrawn, Withdrawn: []fleet.Digest{digest(t, withdrawn)}}, "withdrawn"},
+		"unsigned":                 {fleet.ManagedBundle{Release: v.release("2.0.0", "a")}, "signed by 0"},
+		"signed by an unknown key": {fleet.ManagedBundle{Release: v.release("2.0.0", "b", stranger.keys[0])}, "signed by 0"},
+		"modified statement":       {fleet.ManagedBundle{Release: &changed}, "signed by 0"},
+		"withdrawn":                {fleet.ManagedBundle{Release: withdrawn, Withdrawn: []fleet.Digest{digest(t, withdrawn)}}, "withdrawn"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := v.open(t.TempDir())
-			v.apply(e, nil, v.head(1, fleet.ManagedBundle{Release: good}))
-			reports := v.apply(e, nil, v.head(2, test.bundle))
-			if len(reports) != 1 || !strings.Contains(reports[0].Reason, test.says) {
+			v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: good}))
+			reports := v.apply(e, nil, v.manifest(2, test.bundle))
+			if len(reports) != 1 || !strings.Contains(reports[0].Reason, test.wantReason) {
 				t.Errorf("%+v", reports)
 			}
-			if version, found := runs(t, e, "xyzzy"); version != "1.0.0" || !found {
-				t.Errorf("it runs %s, found %t", version, found)
+			if version, found := inspect(t, e, "xyzzy"); version != "1.0.0" || !found {
+				t.Errorf("version %s, found %t", version, found)
 			}
 		})
 	}
 	e := v.open(t.TempDir())
-	v.apply(e, nil, v.head(1, fleet.ManagedBundle{Release: good}))
-	// What arrives is not what was asked for: it is asked for again, and never loaded.
-	if reports := v.apply(e, nil, v.head(2, fleet.ManagedBundle{Release: damaged})); len(reports) != 0 {
+	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: good}))
+	// Content with the wrong digest is retried and never loaded.
+	if reports := v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: corrupt})); len(reports) != 0 {
 		t.Errorf("%+v", reports)
 	}
-	if version, _ := runs(t, e, "xyzzy"); version != "1.0.0" {
-		t.Errorf("it runs %s", version)
+	if version, _ := inspect(t, e, "xyzzy"); version != "1.0.0" {
+		t.Errorf("version %s, want 1.0.0", version)
 	}
-	// A head that calls it good again does not bring a withdrawn one back.
-	v.apply(e, nil, v.head(3, fleet.ManagedBundle{Release: good, Withdrawn: []fleet.Digest{digest(t, blind)}}))
-	if reports := v.apply(e, nil, v.head(4, fleet.ManagedBundle{Release: blind})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
+	// A later manifest cannot reinstate a withdrawn release.
+	v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: good, Withdrawn: []fleet.Digest{digest(t, blind)}}))
+	if reports := v.apply(e, nil, v.manifest(4, fleet.ManagedBundle{Release: blind})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
 		t.Errorf("%+v", reports)
 	}
 }
 
-func TestADamagedReleaseOnDiskFallsBackToTheOneBefore(t *testing.T) {
+func TestManaged_FallsBackOnCorruptRelease(t *testing.T) {
 	v, dir := newVendor(t), t.TempDir()
 	e := v.open(dir)
-	e.FileAll()
+	e.DisableInlining()
 	one, two := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.1.0", "plugh", v.keys[0])
-	v.apply(e, nil, v.head(1, fleet.ManagedBundle{Release: one}))
-	v.apply(e, nil, v.head(2, fleet.ManagedBundle{Release: two}))
+	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: one}))
+	v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: two}))
 	for _, step := range []struct {
-		damaged *fleet.SignedRelease
+		corrupt *fleet.SignedRelease
 		want    string
 	}{{two, "1.0.0"}, {one, fleet.BuiltIn}} {
-		if err := os.WriteFile(filepath.Join(dir, "blobs", digest(t, step.damaged).Hex()), []byte("SecRuleEngine Off"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, "blobs", digest(t, step.corrupt).Hex()), []byte("SecRuleEngine Off"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if version, _ := runs(t, v.open(dir), "xyzzy"); version != step.want {
-			t.Errorf("it runs %s, want %s", version, step.want)
+		if version, _ := inspect(t, v.open(dir), "xyzzy"); version != step.want {
+			t.Errorf("version %s, want %s", version, step.want)
 		}
 	}
-	// The control plane still offers the newest: it is loaded again.
+	// The newest release is loaded again when the control plane offers it.
 	e = v.open(dir)
-	v.apply(e, nil, v.head(2, fleet.ManagedBundle{Release: two}))
-	if version, _ := runs(t, e, "plugh"); version != "1.1.0" {
-		t.Errorf("it runs %s", version)
+	v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: two}))
+	if version, _ := inspect(t, e, "plugh"); version != "1.1.0" {
+		t.Errorf("version %s, want 1.1.0", version)
 	}
 }

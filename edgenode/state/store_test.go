@@ -40,9 +40,9 @@ const (
 	group fleet.GroupName = "default"
 )
 
-// control is a control plane as far as a store sees it.
+// control is a fake control plane.
 type control struct {
-	// files: its stores give every blob a file.
+	// files makes its stores write every blob to a separate file.
 	files    bool
 	t        *testing.T
 	key      ed25519.PrivateKey
@@ -81,8 +81,8 @@ func (c *control) fetch(_ context.Context, d fleet.Digest) ([]byte, error) {
 	return b, nil
 }
 
-// head signs a head of the bundles, which may be raw bytes.
-func (c *control) head(kind fleet.ManifestKind, generation uint64, bundles map[fleet.TenantID]any) fleet.SignedManifest {
+// manifest signs a manifest of the bundles, which may be raw bytes.
+func (c *control) manifest(kind fleet.ManifestKind, generation uint64, bundles map[fleet.TenantID]any) fleet.SignedManifest {
 	c.t.Helper()
 	encoded := map[fleet.TenantID][]byte{}
 	for tenant, b := range bundles {
@@ -130,7 +130,7 @@ func (c *control) envelope(epoch uint64) *fleet.KeyEnvelope {
 	return &e
 }
 
-// certificate makes a bundle entry whose key is sealed in epoch.
+// certificate creates a bundle entry whose key is encrypted for epoch.
 func (c *control) certificate(tenant fleet.TenantID, host fleet.HostName, generation, epoch uint64) fleet.BundleCert {
 	c.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -177,14 +177,14 @@ func (c *control) open(dir string) edge {
 		c.t.Fatal(err)
 	}
 	if c.files {
-		s.FileAll()
+		s.DisableInlining()
 	}
 	return edge{s, table}
 }
 
-func (c *control) apply(e edge, envelope *fleet.KeyEnvelope, heads ...fleet.SignedManifest) []fleet.ManifestReport {
+func (c *control) apply(e edge, envelope *fleet.KeyEnvelope, manifests ...fleet.SignedManifest) []fleet.ManifestReport {
 	c.t.Helper()
-	return e.Apply(c.t.Context(), fleet.ManifestSet{Manifests: heads, Envelope: envelope}, c.fetch)
+	return e.Apply(c.t.Context(), fleet.ManifestSet{Manifests: manifests, Envelope: envelope}, c.fetch)
 }
 
 func hosts(tenant fleet.TenantID, names ...fleet.HostName) fleet.ConfigBundle {
@@ -201,7 +201,7 @@ func ruleset(pattern string) fleet.RulesetBundle {
 	return fleet.RulesetBundle{Tenant: "acme", Rules: []fleet.BundleRule{{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackVPatch}}}}
 }
 
-// lists has one address, and a feed of one range, on the denylist.
+// lists returns a deny list with one address and a feed of one range.
 func (c *control) lists(address, feed string) fleet.ListsBundle {
 	c.t.Helper()
 	entries, err := iplist.SplitEntries([]fleet.BundleEntry{{Target: address, List: fleet.ListDeny}})
@@ -213,7 +213,7 @@ func (c *control) lists(address, feed string) fleet.ListsBundle {
 	return fleet.ListsBundle{Tenant: "acme", Entries: []fleet.Digest{fleet.DigestOf(entries[0])}, Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: []fleet.Digest{fleet.DigestOf(chunk)}}}}
 }
 
-// served is what a snapshot and the table say, in comparable form.
+// served summarizes the snapshot and certificate table for comparison.
 func served(e edge) map[string]any {
 	snap := e.Snapshot()
 	out := map[string]any{"certificates": e.table.Len(), "challenges": len(snap.Challenges), "validations": len(snap.Validations)}
@@ -229,8 +229,8 @@ func served(e edge) map[string]any {
 	return out
 }
 
-// all applies a full set at generation 1.
-func (c *control) all(e edge) []fleet.ManifestReport {
+// applyAll applies all tenant kinds at generation 1.
+func (c *control) applyAll(e edge) []fleet.ManifestReport {
 	certs := fleet.CertsBundle{
 		Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 5)},
 		Challenges: []fleet.BundleChallenge{
@@ -238,19 +238,19 @@ func (c *control) all(e edge) []fleet.ManifestReport {
 		},
 	}
 	return c.apply(e, c.envelope(5),
-		c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))),
-		c.head(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))),
-		c.head(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))),
-		c.head(fleet.ManifestCerts, 1, oneTenant(certs)))
+		c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))),
+		c.manifest(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))),
+		c.manifest(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))),
+		c.manifest(fleet.ManifestCerts, 1, oneTenant(certs)))
 }
 
-func TestAppliedHeadsAreServedAndSurviveARestart(t *testing.T) {
+func TestApply_SurvivesRestart(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
 	if got := served(e); got["certificates"] != 0 || len(e.Reports()) != 0 {
 		t.Fatalf("a new store serves %v", got)
 	}
-	reports := c.all(e)
+	reports := c.applyAll(e)
 	if len(reports) != len(fleet.TenantKinds) {
 		t.Fatalf("reports %+v", reports)
 	}
@@ -276,10 +276,10 @@ func TestAppliedHeadsAreServedAndSurviveARestart(t *testing.T) {
 	}
 }
 
-func TestApplyingTheSameSetTwiceFetchesAndChangesNothing(t *testing.T) {
+func TestApply_Idempotent(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	set := fleet.ManifestSet{Manifests: []fleet.SignedManifest{c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))}}
+	set := fleet.ManifestSet{Manifests: []fleet.SignedManifest{c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))}}
 	first := e.Apply(t.Context(), set, c.fetch)
 	snap, fetched := e.Snapshot(), len(c.fetched)
 	second := e.Apply(t.Context(), set, c.fetch)
@@ -287,21 +287,21 @@ func TestApplyingTheSameSetTwiceFetchesAndChangesNothing(t *testing.T) {
 		t.Error(diff)
 	}
 	if e.Snapshot() != snap || len(c.fetched) != fetched {
-		t.Error("the second application published or fetched")
+		t.Error("second Apply published or fetched")
 	}
 }
 
-func TestOnlyBlobsThatAreNotOnDiskAreFetched(t *testing.T) {
+func TestApply_FetchesOnlyMissingBlobs(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	bundles := map[fleet.TenantID]any{}
 	for _, tenant := range []fleet.TenantID{"a", "b", "c", "d"} {
 		bundles[tenant] = hosts(tenant, fleet.HostName(tenant+".example.com"))
 	}
-	c.apply(e, nil, c.head(fleet.ManifestConfig, 1, bundles))
+	c.apply(e, nil, c.manifest(fleet.ManifestConfig, 1, bundles))
 	c.fetched = nil
 	bundles["b"] = hosts("b", "other.example.com")
-	c.apply(e, nil, c.head(fleet.ManifestConfig, 2, bundles))
+	c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, bundles))
 	if len(c.fetched) != 3 {
 		t.Errorf("fetched %d blobs, want root, manifest and bundle", len(c.fetched))
 	}
@@ -310,43 +310,43 @@ func TestOnlyBlobsThatAreNotOnDiskAreFetched(t *testing.T) {
 	}
 }
 
-func TestABadHeadIsRefusedAndDisturbsNothing(t *testing.T) {
+func TestApply_RejectsBadManifest(t *testing.T) {
 	c := newControl(t)
 	foreign := newControl(t)
 	foreign.blobs = c.blobs
 	tests := []struct {
 		name, reason string
-		head         fleet.SignedManifest
+		signed       fleet.SignedManifest
 	}{
-		{"a signature of another cluster", "not signed", foreign.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
-		{"a head of another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
-		{"a host in two tenants", "two tenants", c.head(fleet.ManifestConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
+		{"signed by another cluster", "not signed", foreign.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
+		{"another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
+		{"host in two tenants", "two tenants", c.manifest(fleet.ManifestConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			e := c.open(t.TempDir())
-			c.all(e)
+			c.applyAll(e)
 			before, snap := served(e), e.Snapshot()
-			reports := c.apply(e, nil, tt.head)
+			reports := c.apply(e, nil, tt.signed)
 			if len(reports) != 1 || !strings.Contains(reports[0].Reason, tt.reason) || strings.Contains(reports[0].Reason, "\n") {
 				t.Fatalf("reports %+v, want a reason with %q", reports, tt.reason)
 			}
 			if e.Snapshot() != snap {
-				t.Errorf("what is served changed: %s", cmp.Diff(before, served(e)))
+				t.Errorf("served state changed: %s", cmp.Diff(before, served(e)))
 			}
 			for _, r := range e.Reports() {
 				if r.Kind == reports[0].Kind && r.Reason == "" {
-					t.Error("the refusal is not in the heartbeat's reports")
+					t.Error("rejection is missing from the reports")
 				}
 			}
 		})
 	}
 }
 
-func TestAnOversizedBundleIsRefused(t *testing.T) {
+func TestApply_RejectsOversizedBundle(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	signed := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
+	signed := c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
 	huge := make([]byte, fleet.MaxBundleBytes+1)
 	reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, func(context.Context, fleet.Digest) ([]byte, error) { return huge, nil })
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "limit") {
@@ -354,11 +354,11 @@ func TestAnOversizedBundleIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnOlderGenerationIsAnsweredAndChangesNoReport(t *testing.T) {
+func TestApply_StaleGeneration(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	old := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "old.example.com")))
-	c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "new.example.com"))))
+	old := c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "old.example.com")))
+	c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "new.example.com"))))
 	before := e.Reports()
 	reports := c.apply(e, nil, old)
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "not newer") {
@@ -367,37 +367,37 @@ func TestAnOlderGenerationIsAnsweredAndChangesNoReport(t *testing.T) {
 	if diff := cmp.Diff(before, e.Reports()); diff != "" {
 		t.Error(diff)
 	}
-	conflict := c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "evil.example.com"))))
+	conflict := c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "evil.example.com"))))
 	if len(conflict) != 1 || !strings.Contains(conflict[0].Reason, "two heads") {
 		t.Errorf("the same generation with another root: %+v", conflict)
 	}
 }
 
-func TestARefusedHeadKeepsItsTimeUntilSomethingChanges(t *testing.T) {
+func TestApply_RepeatedRejectionRetainsTimestamp(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	bad := newControl(t).head(fleet.ManifestRuleset, 1, oneTenant(ruleset("x")))
+	bad := newControl(t).manifest(fleet.ManifestRuleset, 1, oneTenant(ruleset("x")))
 	first, second := c.apply(e, nil, bad), c.apply(e, nil, bad)
 	if diff := cmp.Diff(first, second); diff != "" || first[0].Reason == "" {
 		t.Errorf("%+v: %s", first, diff)
 	}
-	good := c.apply(e, nil, c.head(fleet.ManifestRuleset, 2, oneTenant(ruleset("x"))))
+	good := c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 2, oneTenant(ruleset("x"))))
 	if len(good) != 1 || good[0].Reason != "" || e.Reports()[0].Reason != "" {
 		t.Errorf("reports %+v", e.Reports())
 	}
 }
 
-func TestAFailedFetchIsNoRefusal(t *testing.T) {
+func TestApply_FetchFailureIsTemporary(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	signed := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
+	signed := c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
 	c.fetchErr = errors.New("no route")
 	if reports := c.apply(e, nil, signed); len(reports) != 0 || len(e.Reports()) != 0 {
 		t.Errorf("reports %+v", reports)
 	}
 	wrong := func(context.Context, fleet.Digest) ([]byte, error) { return []byte("something else"), nil }
 	if reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, wrong); len(reports) != 0 {
-		t.Errorf("bytes with another digest: reports %+v", reports)
+		t.Errorf("wrong digest: reports %+v", reports)
 	}
 	c.fetchErr = nil
 	if reports := c.apply(e, nil, signed); len(reports) != 1 || reports[0].Reason != "" {
@@ -405,40 +405,40 @@ func TestAFailedFetchIsNoRefusal(t *testing.T) {
 	}
 }
 
-func TestCertificatesWaitForTheirGroupKey(t *testing.T) {
+func TestApply_CertificatesWaitForGroupKey(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
-	certs := c.head(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)}}))
+	certs := c.manifest(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)}}))
 	if reports := c.apply(e, c.envelope(5), certs); len(reports) != 0 {
 		t.Fatalf("reports %+v", reports)
 	}
 	if reports := c.apply(e, c.envelope(6), certs); len(reports) != 1 || reports[0].Reason != "" {
 		t.Fatalf("reports %+v", reports)
 	}
-	// The next epoch's key comes ahead of the certificates that need it, and is kept across a restart.
+	// The next epoch's key arrives before its certificates and survives a restart.
 	c.apply(e, c.envelope(7))
 	e = c.open(dir)
-	next := c.head(fleet.ManifestCerts, 2, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)}}))
+	next := c.manifest(fleet.ManifestCerts, 2, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)}}))
 	if reports := c.apply(e, nil, next); len(reports) != 1 || reports[0].Reason != "" {
 		t.Errorf("reports %+v", reports)
 	}
 }
 
-func TestTheNewestCertificateOfAHostIsServed(t *testing.T) {
+func TestApply_ServesNewestCertificate(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	list := []fleet.BundleCert{c.certificate("acme", "api.example.com", 9, 5), c.certificate("acme", "api.example.com", 8, 5)}
-	c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
+	c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
 	cert, ok := e.table.Lookup("api.example.com")
 	if !ok || cert.Leaf.SerialNumber.Int64() != 9 {
 		t.Errorf("serves %v", cert)
 	}
 }
 
-func TestNoPrivateKeyReachesTheDisk(t *testing.T) {
+func TestApply_NoPlaintextKeysOnDisk(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
-	c.all(e)
+	c.applyAll(e)
 	cert, _ := e.table.Lookup("api.example.com")
 	key := cert.PrivateKey.(*ecdsa.PrivateKey)
 	der, err := x509.MarshalPKCS8PrivateKey(key)
@@ -455,7 +455,7 @@ func TestNoPrivateKeyReachesTheDisk(t *testing.T) {
 		}
 		b, err := os.ReadFile(path)
 		if strings.Contains(string(b), string(der)) || strings.Contains(string(b), string(scalar)) || strings.Contains(string(b), "PRIVATE KEY") {
-			t.Errorf("%s holds a private key", path)
+			t.Errorf("%s contains a private key", path)
 		}
 		if info, _ := d.Info(); info.Mode().Perm() != 0o600 {
 			t.Errorf("%s has mode %v", path, info.Mode())

@@ -9,8 +9,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// own makes a head that of the node itself, as a canary's is.
-func (c *control) own(s fleet.SignedManifest) fleet.SignedManifest {
+// forNode readdresses a manifest to the node, as for a canary.
+func (c *control) forNode(s fleet.SignedManifest) fleet.SignedManifest {
 	c.t.Helper()
 	var h manifest.Head
 	if err := json.Unmarshal(s.Manifest, &h); err != nil {
@@ -20,54 +20,54 @@ func (c *control) own(s fleet.SignedManifest) fleet.SignedManifest {
 	return c.sign(h)
 }
 
-func TestACanaryKnowsWhatAChangeIsHeldAgainst(t *testing.T) {
+func TestCanary_Baseline(t *testing.T) {
 	const host fleet.HostName = "api.example.com"
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	c.all(e)
-	c.apply(e, nil, c.head(fleet.ManifestRuleset, 2, oneTenant(ruleset("what every node runs"))))
+	c.applyAll(e)
+	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 2, oneTenant(ruleset("what every node runs"))))
 	if e.Snapshot().Canaries != nil {
-		t.Error("a change that every node gets is tried")
+		t.Error("a group-wide change started a canary")
 	}
 	good := e.Snapshot().Hosts[host]
 
 	monitoring := hosts("acme", host)
 	monitoring.Hosts[0].Mode = fleet.ModeMonitoring
-	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 3, oneTenant(ruleset("all")))), c.own(c.head(fleet.ManifestConfig, 2, oneTenant(monitoring))))
+	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 3, oneTenant(ruleset("all")))), c.forNode(c.manifest(fleet.ManifestConfig, 2, oneTenant(monitoring))))
 	first := e.Snapshot().Canaries[host]
 	if first == nil || first.Before != good {
-		t.Fatal("rules and hosts that change together are not held against those before")
+		t.Fatal("rules and hosts changed together: wrong baseline")
 	}
-	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 5, map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
+	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 5, map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
 	if e.Snapshot().Canaries[host] != first {
-		t.Error("another tenant's change begins the trial anew")
+		t.Error("another tenant's change restarted the canary")
 	}
 
 	if !first.ShouldCompare(netip.MustParseAddr("192.0.2.1")) || first.ShouldCompare(netip.MustParseAddr("192.0.2.1")) {
-		t.Error("a client counts once")
+		t.Error("ShouldCompare must return true once per client")
 	}
 	if !first.ShouldCompare(netip.MustParseAddr("2001:db8::1")) || first.ShouldCompare(netip.MustParseAddr("2001:db8::2")) {
-		t.Error("a client's many addresses count as many")
+		t.Error("ShouldCompare must treat a /64 as one client")
 	}
 	first.RecordLockout()
-	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 6, oneTenant(ruleset("all, still")))))
+	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 6, oneTenant(ruleset("all, still")))))
 	second := e.Snapshot().Canaries[host]
 	if second == first || second.Before != good || second.LockedOut() != 0 {
-		t.Error("what comes after a change that locks clients out is held against that one")
+		t.Error("a change that locked out clients became the baseline")
 	}
 	served := e.Snapshot().Hosts[host]
-	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 7, oneTenant(ruleset("mended")))))
+	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 7, oneTenant(ruleset("mended")))))
 	third := e.Snapshot().Canaries[host]
 	if third.Before != served {
-		t.Error("what comes after a change that ran well is not held against that one")
+		t.Error("a healthy change did not become the baseline")
 	}
 	third.RecordLockout()
 	third.RecordPass()
 	if third.LockedOut() != 0 || third.ShouldCompare(netip.MustParseAddr("192.0.2.1")) {
-		t.Error("clients are locked out although one gets through")
+		t.Error("lockout reported although a client got through")
 	}
-	c.apply(e, nil, c.head(fleet.ManifestRuleset, 8, oneTenant(ruleset("mended"))), c.head(fleet.ManifestConfig, 3, oneTenant(monitoring)))
+	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 8, oneTenant(ruleset("mended"))), c.manifest(fleet.ManifestConfig, 3, oneTenant(monitoring)))
 	if e.Snapshot().Canaries != nil {
-		t.Error("a node that is the canary no more goes on with the trial")
+		t.Error("canary state remains after promotion")
 	}
 }

@@ -27,9 +27,9 @@ type reexecState struct {
 	// Supervisor and Worker are the paths of the installed binaries.
 	Supervisor string `json:"supervisor"`
 	Worker     string `json:"worker"`
-	// Instance and Replacements are preserved, because the node does not restart.
-	Instance     string `json:"instance,omitempty"`
-	Replacements int    `json:"replacements,omitempty"`
+	// Instance and Restarts are preserved, because the node does not restart.
+	Instance string `json:"instance,omitempty"`
+	Restarts int    `json:"replacements,omitempty"`
 	// Sockets maps listener names to file descriptors. Running is the serving worker.
 	Sockets map[string]int `json:"sockets,omitempty"`
 	Running *runningWorker `json:"running,omitempty"`

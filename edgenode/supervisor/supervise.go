@@ -83,7 +83,7 @@ func Run(ctx context.Context, o Options) error {
 		"cluster", string(id.Trust.Cluster), "valid_until", id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	w := &workerManager{
 		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.DNSDrainDelay, drainTimeout: o.Config.DrainTimeout,
-		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Replacements, log: log, swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
+		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Restarts, log: log, swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
 		reexecState: inherited, sighup: sighup, hangTimeout: cmp.Or(o.HangTimeout, defaultHangTimeout),
 	}
 	w.adopted = inherited.adopt(w.inbox, log)

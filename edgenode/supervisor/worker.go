@@ -334,7 +334,7 @@ func (w *workerManager) reexec(p *process) error {
 		return err
 	}
 	s := w.reexecState
-	s.Instance, s.Replacements, s.Sockets = w.instance, w.replacements, map[string]int{}
+	s.Instance, s.Restarts, s.Sockets = w.instance, w.replacements, map[string]int{}
 	s.Running = &runningWorker{PID: p.proc.Pid, Release: p.release, Since: p.since, Control: control}
 	for _, socket := range w.sockets {
 		if s.Sockets[socket.Name], err = socket.FD(); err != nil {

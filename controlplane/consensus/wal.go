@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"github.com/hashicorp/raft-wal/fs"
+	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
@@ -31,7 +31,7 @@ const checksumBytes = 4
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func newSegments(dir string) checkedSegments {
-	return checkedSegments{segment.NewFiler(dir, fs.New())}
+	return checkedSegments{segment.NewFiler(dir, walfs.New())}
 }
 
 // Create implements types.SegmentFiler.

@@ -23,13 +23,13 @@ func (p eventPeers) Others() (ids []fleet.MemberID) {
 	return ids
 }
 
-// Held returns a page of a member's watermarks, one per node boot.
-func (p eventPeers) Held(ctx context.Context, id fleet.MemberID, after events.Held) ([]events.Held, error) {
+// Watermarks returns a page of a member's watermarks, one per node boot.
+func (p eventPeers) Watermarks(ctx context.Context, id fleet.MemberID, after events.BootWatermark) ([]events.BootWatermark, error) {
 	q := url.Values{}
 	if after.Node != "" {
 		q = url.Values{"node": {string(after.Node)}, "boot": {after.Boot}}
 	}
-	page, err := getFromPeer[client.Page[events.Held]](ctx, p.m, id, "/v1/cluster/events/inventory", q)
+	page, err := getFromPeer[client.Page[events.BootWatermark]](ctx, p.m, id, "/v1/cluster/events/inventory", q)
 	return page.Items, err
 }
 

@@ -331,9 +331,9 @@ type WatermarkQuery struct {
 	Boot string `query:"boot" maxLength:"63" doc:"Boot ID of the last item on the previous page."`
 }
 
-func (a *API) eventWatermarks(ctx context.Context, in *WatermarkQuery) (*Body[client.Page[events.Held]], error) {
-	page, err := a.o.Events.Held(ctx, events.Held{Node: fleet.NodeID(in.Node), Boot: in.Boot})
-	return &Body[client.Page[events.Held]]{Body: client.Page[events.Held]{Items: page}}, err
+func (a *API) eventWatermarks(ctx context.Context, in *WatermarkQuery) (*Body[client.Page[events.BootWatermark]], error) {
+	page, err := a.o.Events.Watermarks(ctx, events.BootWatermark{Node: fleet.NodeID(in.Node), Boot: in.Boot})
+	return &Body[client.Page[events.BootWatermark]]{Body: client.Page[events.BootWatermark]{Items: page}}, err
 }
 
 // EventRangeQuery selects a range of events.

@@ -178,7 +178,7 @@ func TestEventPeers_MembersOnly(t *testing.T) {
 	}
 	const inventory, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
 	member := f.at(0, "", f.memberCert("m2"))
-	var boots client.Page[events.Held]
+	var boots client.Page[events.BootWatermark]
 	member.call("GET", inventory, nil).want(200).into(&boots)
 	if len(boots.Items) != 1 || boots.Items[0].Node != "n1" || boots.Items[0].Through != 3 {
 		t.Errorf("%+v", boots)

@@ -184,7 +184,7 @@ const maxReplayed = 4096
 
 // catchUp sends the stored events after from.
 func (s *stream) catchUp(ctx context.Context, from resume) bool {
-	if kept := s.a.o.Events.Kept(); from.Time.Before(kept) {
+	if kept := s.a.o.Events.RetainedSince(); from.Time.Before(kept) {
 		b, err := json.Marshal(map[string]time.Time{"after": from.Time, "kept_since": kept})
 		if err != nil || !s.send("event: gap\ndata: %s\n\n", b) {
 			return false

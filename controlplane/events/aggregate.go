@@ -17,97 +17,110 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Limits of an aggregation.
+// Aggregation limits.
 const (
-	// MaxGroups bounds the groups of one aggregation: their number is in the hands of attackers.
+	// MaxGroups limits the groups of an aggregation, whose cardinality attackers control.
 	MaxGroups    = 50_000
 	maxParts     = 8
 	maxValues    = 100
 	maxValueSize = 4 << 10
-	// aggregateTimeout bounds the time that one takes.
+	// aggregateTimeout limits the duration of an aggregation.
 	aggregateTimeout = 20 * time.Second
 )
 
-// Measures are what an aggregation can select: how many hits (those that nodes only counted included), how many of them were
-// blocked, and the times of the first and the last event.
+// Measures lists the values that an aggregation can select: the number of hits (including sampled hits), the number of
+// blocked hits, and the times of the first and last event.
 var Measures = []string{"count", "blocked", "first", "last"}
 
-// steps are the lengths of time that events can be grouped by.
+// steps maps the names in Steps to their durations.
 var steps = map[string]time.Duration{"minute": time.Minute, "hour": time.Hour, "day": 24 * time.Hour}
 
-// Fields are what events can be grouped by and chosen by.
+// Fields lists the fields that events can be grouped and filtered by.
 var Fields = []string{"type", "host", "status", "node", "region", "client_ip", "method", "path", "point", "parameter", "response_status"}
 
-// Steps are the lengths of time that events can be grouped by as well.
+// Steps lists the time buckets that events can be grouped by.
 var Steps = []string{"minute", "hour", "day"}
 
-// Condition chooses events: those whose field is (eq, in), is not (ne) or begins with (prefix) one of the values.
+// Condition filters events by a field.
 type Condition struct {
-	Field  string   `json:"field"`
-	Op     string   `json:"op"`
+	// Field is the field to compare.
+	Field string `json:"field"`
+	// Op is the operator: eq, ne, in or prefix.
+	Op string `json:"op"`
+	// Values is the list of operands. Only in accepts more than one.
 	Values []string `json:"values"`
 }
 
-// Order is a field or measure of the result that it is sorted by.
+// Order is a sort key of an aggregation.
 type Order struct {
-	By   string `json:"by"`
-	Desc bool   `json:"desc,omitempty"`
+	// By is the field or measure to sort by.
+	By string `json:"by"`
+	// Desc reports whether the order is descending.
+	Desc bool `json:"desc,omitempty"`
 }
 
-// Aggregation asks for counts of events.
+// Aggregation is a query for grouped event counts.
 type Aggregation struct {
-	Tenant  fleet.TenantID `json:"-"`
-	Select  []string       `json:"select"`
-	GroupBy []string       `json:"group_by"`
-	Where   []Condition    `json:"where"`
-	OrderBy []Order        `json:"order_by"`
-	// Since is the earliest event time, Until the first one too late; the last day if they are zero.
-	Since  time.Time `json:"since"`
-	Until  time.Time `json:"until"`
-	Limit  int       `json:"limit"`
-	Cursor string    `json:"-"`
+	// Tenant is the tenant whose events are counted.
+	Tenant fleet.TenantID `json:"-"`
+	// Select is the list of measures. It defaults to count.
+	Select []string `json:"select"`
+	// GroupBy is the list of fields and time buckets to group by.
+	GroupBy []string `json:"group_by"`
+	// Where is the list of conditions, all of which must match.
+	Where []Condition `json:"where"`
+	// OrderBy is the list of sort keys.
+	OrderBy []Order `json:"order_by"`
+	// Since is the inclusive start of the time range. It defaults to a day before Until.
+	Since time.Time `json:"since"`
+	// Until is the exclusive end of the time range. It defaults to now.
+	Until time.Time `json:"until"`
+	// Limit is the maximum number of groups per page.
+	Limit int `json:"limit"`
+	// Cursor is the Next value of the previous page.
+	Cursor string `json:"-"`
 }
 
-// AggregatePage is one page of groups. Each has the fields that were grouped by (text; response_status a number; minute,
-// hour and day the time when it begins) and the measures.
+// AggregatePage is a page of groups. Each row has the grouped fields and the selected measures. Fields are strings,
+// except that response_status is a number and time buckets are their start time.
 type AggregatePage struct {
 	Rows []map[string]any
 	Next string
 }
 
-// aggregateCursor is where the next page begins. It keeps the end of the time range, so that pages belong together.
+// aggregateCursor is the position of the next page. It pins the end of the time range, so that pages are consistent.
 type aggregateCursor struct {
 	Offset int    `json:"o"`
 	Until  int64  `json:"u"`
-	Of     string `json:"q"`
+	Digest string `json:"q"`
 }
 
-// counted is one group.
-type counted struct {
+// groupCounts holds the keys and measures of a group.
+type groupCounts struct {
 	keys                        []string
 	count, blocked, first, last int64
 }
 
-// Aggregate returns the page of groups that a asks for.
+// Aggregate returns a page of the groups defined by a.
 func (s *Store) Aggregate(ctx context.Context, a Aggregation) (AggregatePage, error) {
-	a, at, err := a.complete(s.o.Now())
+	a, at, err := a.normalize(s.o.Now())
 	if err != nil {
 		return AggregatePage{}, err
 	}
 	if err := s.engine.ready(ctx); err != nil {
 		return AggregatePage{}, fmt.Errorf("count events: %w", err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, aggregateTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, aggregateTimeout)
 	defer cancel()
 	shards, release := s.engine.shards(dayOf(a.Since), dayOf(a.Until))
 	defer release()
-	groups := map[string]*counted{}
+	groups := map[string]*groupCounts{}
 	for _, sh := range shards {
-		if err := sh.count(bounded, a, groups); err != nil {
-			if bounded.Err() != nil && ctx.Err() == nil {
-				return AggregatePage{}, fleet.NewError(fleet.ErrTooLarge, "time_range", "counting these events takes longer than %s: give a shorter time range, or more conditions", aggregateTimeout)
+		if err := sh.count(timeoutCtx, a, groups); err != nil {
+			if timeoutCtx.Err() != nil && ctx.Err() == nil {
+				return AggregatePage{}, fleet.NewError(fleet.ErrTooLarge, "time_range", "the aggregation takes longer than %s: use a shorter time range or more conditions", aggregateTimeout)
 			}
-			return AggregatePage{}, fmt.Errorf("count events of %s: %w", sh.name, s.engine.fail(err))
+			return AggregatePage{}, fmt.Errorf("count events of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
 	}
 	all := slices.SortedFunc(maps.Values(groups), a.compare)
@@ -121,17 +134,17 @@ func (s *Store) Aggregate(ctx context.Context, a Aggregation) (AggregatePage, er
 	return page, err
 }
 
-// complete checks a and fills in what it leaves open.
-func (a Aggregation) complete(now time.Time) (Aggregation, aggregateCursor, error) {
+// normalize applies defaults to a, validates it and decodes its cursor.
+func (a Aggregation) normalize(now time.Time) (Aggregation, aggregateCursor, error) {
 	at, err := readCursor[aggregateCursor](a.Cursor)
-	of := a.digest()
-	if err == nil && a.Cursor != "" && (at.Of != of || at.Offset < 1 || at.Offset > MaxGroups) {
+	digest := a.digest()
+	if err == nil && a.Cursor != "" && (at.Digest != digest || at.Offset < 1 || at.Offset > MaxGroups) {
 		err = errCursor()
 	}
 	if err != nil {
 		return a, at, err
 	}
-	at.Of = of
+	at.Digest = digest
 	a.Limit = cmp.Or(a.Limit, DefaultLimit)
 	if len(a.Select) == 0 {
 		a.Select = []string{"count"}
@@ -152,11 +165,11 @@ func (a Aggregation) complete(now time.Time) (Aggregation, aggregateCursor, erro
 	return a, at, a.validate()
 }
 
-// digest tells a cursor of another aggregation.
+// digest identifies the aggregation, to detect a cursor from another query.
 func (a Aggregation) digest() string {
 	b, err := json.Marshal(a)
 	if err != nil {
-		return "" // of text, numbers and times of a request: cannot be
+		return "" // unreachable: all fields are encodable
 	}
 	sum := sha256.Sum256(append([]byte(a.Tenant+"\n"), b...))
 	return base64.RawURLEncoding.EncodeToString(sum[:9])
@@ -164,13 +177,13 @@ func (a Aggregation) digest() string {
 
 func (a Aggregation) validate() error {
 	if a.Limit < 1 || a.Limit > MaxLimit {
-		return fleet.Invalid("limit", "a page of %d groups: give 1 to %d", a.Limit, MaxLimit)
+		return fleet.Invalid("limit", "a page of %d groups is out of range: use 1 to %d", a.Limit, MaxLimit)
 	}
 	if !a.Since.Before(a.Until) {
-		return fleet.Invalid("time_range", "it ends before it begins")
+		return fleet.Invalid("time_range", "the end of the time range is not after its start")
 	}
 	if len(a.Select) > len(Measures) || len(a.GroupBy) > maxParts || len(a.Where) > maxParts || len(a.OrderBy) > maxParts {
-		return fleet.Invalid("group_by", "too many parts: at most %d fields, conditions and orders, and each measure once", maxParts)
+		return fleet.Invalid("group_by", "too many terms: use at most %d fields, conditions and sort keys, and each measure once", maxParts)
 	}
 	for _, m := range a.Select {
 		if !slices.Contains(Measures, m) {
@@ -179,12 +192,12 @@ func (a Aggregation) validate() error {
 	}
 	for i, f := range a.GroupBy {
 		if !slices.Contains(Fields, f) && steps[f] == 0 || slices.Contains(a.GroupBy[:i], f) {
-			return fleet.Invalid("group_by", "%.50q is not one of %s, or is there twice", f, strings.Join(append(slices.Clone(Fields), Steps...), ", "))
+			return fleet.Invalid("group_by", "%.50q is repeated or is not one of %s", f, strings.Join(append(slices.Clone(Fields), Steps...), ", "))
 		}
 	}
 	for _, o := range a.OrderBy {
 		if !slices.Contains(a.GroupBy, o.By) && !slices.Contains(Measures, o.By) {
-			return fleet.Invalid("order_by", "%.50q is neither grouped by nor one of %s", o.By, strings.Join(Measures, ", "))
+			return fleet.Invalid("order_by", "%.50q is neither a grouped field nor one of %s", o.By, strings.Join(Measures, ", "))
 		}
 	}
 	for _, c := range a.Where {
@@ -200,14 +213,14 @@ func (c Condition) validate() error {
 		return fleet.Invalid("where", "%.50q is not one of %s", c.Field, strings.Join(Fields, ", "))
 	}
 	if !slices.Contains([]string{"eq", "in", "ne", "prefix"}, c.Op) || c.Op == "prefix" && c.Field == "response_status" {
-		return fleet.Invalid("where", "%.50q is no comparison for %s: use eq, in, ne or, of text, prefix", c.Op, c.Field)
+		return fleet.Invalid("where", "%.50q is not a valid operator for %s: use eq, in, ne or, for text fields, prefix", c.Op, c.Field)
 	}
 	if len(c.Values) == 0 || len(c.Values) > maxValues || c.Op != "in" && len(c.Values) > 1 {
-		return fleet.Invalid("where", "%d values for %s %s: give one, or with in up to %d", len(c.Values), c.Field, c.Op, maxValues)
+		return fleet.Invalid("where", "%d values for %s %s: use one value, or up to %d with in", len(c.Values), c.Field, c.Op, maxValues)
 	}
 	for _, v := range c.Values {
 		if len(v) > maxValueSize {
-			return fleet.Invalid("where", "a value of %d bytes: at most %d", len(v), maxValueSize)
+			return fleet.Invalid("where", "a value has %d bytes; the limit is %d", len(v), maxValueSize)
 		}
 		if _, err := strconv.ParseInt(v, 10, 32); c.Field == "response_status" && err != nil {
 			return fleet.Invalid("where", "%.50q is not a response status such as 403", v)
@@ -216,7 +229,7 @@ func (c Condition) validate() error {
 	return nil
 }
 
-// clause is the condition in SQL. Fields and operators are of the tables above; values are arguments.
+// clause returns the condition as SQL. Fields and operators are allowlisted, and values are bound parameters.
 func (c Condition) clause(w *clauses) string {
 	values := make([]string, 0, len(c.Values))
 	for _, v := range c.Values {
@@ -235,8 +248,8 @@ func (c Condition) clause(w *clauses) string {
 	return c.Field + " IN (" + strings.Join(values, ", ") + ")"
 }
 
-// count adds the groups of a shard.
-func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*counted) error {
+// count merges the shard's groups into groups.
+func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*groupCounts) error {
 	var w clauses
 	w.add(true, "tenant = ?", columnText(string(a.Tenant)))
 	w.add(true, "time >= ?", a.Since.UnixNano())
@@ -262,7 +275,7 @@ func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*cou
 	}
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
-		g := counted{keys: make([]string, len(a.GroupBy))}
+		g := groupCounts{keys: make([]string, len(a.GroupBy))}
 		into := make([]any, 0, len(g.keys)+4)
 		for i := range g.keys {
 			into = append(into, &g.keys[i])
@@ -271,7 +284,7 @@ func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*cou
 			return err
 		}
 		if g.count == 0 {
-			continue // a day without such events
+			continue // no matching events in this shard
 		}
 		if err := merge(groups, g); err != nil {
 			return err
@@ -280,12 +293,12 @@ func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*cou
 	return rows.Err()
 }
 
-func merge(groups map[string]*counted, g counted) error {
-	key := strings.Join(g.keys, "\x00") // columns have no NUL
+func merge(groups map[string]*groupCounts, g groupCounts) error {
+	key := strings.Join(g.keys, "\x00") // columns never contain NUL
 	old := groups[key]
 	if old == nil {
 		if len(groups) >= MaxGroups {
-			return fleet.NewError(fleet.ErrTooLarge, "group_by", "more than %d groups: give a shorter time range, more conditions, or fewer fields", MaxGroups)
+			return fleet.NewError(fleet.ErrTooLarge, "group_by", "more than %d groups: use a shorter time range, more conditions, or fewer fields", MaxGroups)
 		}
 		groups[key] = &g
 		return nil
@@ -297,12 +310,12 @@ func merge(groups map[string]*counted, g counted) error {
 	return nil
 }
 
-// measure is a measure of g by its name.
-func (g *counted) measure(name string) int64 {
+// measure returns the named measure.
+func (g *groupCounts) measure(name string) int64 {
 	return map[string]int64{"count": g.count, "blocked": g.blocked, "first": g.first, "last": g.last}[name]
 }
 
-func (a Aggregation) compare(x, y *counted) int {
+func (a Aggregation) compare(x, y *groupCounts) int {
 	for _, o := range a.OrderBy {
 		d := 0
 		if i := slices.Index(a.GroupBy, o.By); i >= 0 {
@@ -325,7 +338,7 @@ func (a Aggregation) compare(x, y *counted) int {
 	return 0
 }
 
-// compareKeys compares numbers and times as numbers.
+// compareKeys compares group keys, numerically for numbers and times.
 func compareKeys(field, a, b string) int {
 	if steps[field] > 0 || field == "response_status" {
 		if d := cmp.Compare(len(a), len(b)); d != 0 {
@@ -335,8 +348,8 @@ func compareKeys(field, a, b string) int {
 	return strings.Compare(a, b)
 }
 
-// row is a group as the caller gets it.
-func (a Aggregation) row(g *counted) map[string]any {
+// row converts a group to a result row.
+func (a Aggregation) row(g *groupCounts) map[string]any {
 	out := map[string]any{}
 	for i, f := range a.GroupBy {
 		n, err := strconv.ParseInt(g.keys[i], 10, 64)

@@ -37,12 +37,12 @@ func fragmentOf(ev fleet.Event) fragment {
 	return f
 }
 
-// meets reports whether a hit of g is close enough to one of f: both are of one group.
-func (f fragment) meets(g fragment) bool {
+// adjoins reports whether g is within attackGap of f. Both must belong to the same group.
+func (f fragment) adjoins(g fragment) bool {
 	return g.first <= f.last+attackGap && g.last >= f.first-attackGap
 }
 
-// join adds the hits of g to f.
+// join returns f with the hits of g added.
 func (f fragment) join(g fragment) fragment {
 	if g.first < f.first {
 		f.first, f.day = g.first, g.day
@@ -61,8 +61,8 @@ func (f fragment) attack() fleet.Attack {
 	}
 }
 
-// gatherHits makes fragments of hits, as few as they allow.
-func gatherHits(fresh []fleet.Event) (all []fragment) {
+// buildFragments merges events into the fewest possible fragments.
+func buildFragments(fresh []fleet.Event) (all []fragment) {
 	type key struct{ group, day string }
 	byKey := map[key][]fragment{}
 	for _, ev := range fresh {
@@ -75,7 +75,7 @@ func gatherHits(fresh []fleet.Event) (all []fragment) {
 		slices.SortFunc(hits, func(a, b fragment) int { return int(min(1, max(-1, a.first-b.first))) })
 		f := hits[0]
 		for _, h := range hits[1:] {
-			if !f.meets(h) {
+			if !f.adjoins(h) {
 				all = append(all, f)
 				f = h
 				continue
@@ -87,10 +87,10 @@ func gatherHits(fresh []fleet.Event) (all []fragment) {
 	return all
 }
 
-// fold enters hits that are new into the attacks of their days, in the transaction that stores them. What is there
-// afterwards is the same in whatever order and batches they come.
-func fold(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error {
-	hits := gatherHits(fresh)
+// updateAttacks merges new events into the attacks table, in the transaction that stores them. The result is
+// independent of order and batching.
+func updateAttacks(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error {
+	hits := buildFragments(fresh)
 	if len(hits) == 0 {
 		return nil
 	}
@@ -99,7 +99,7 @@ func fold(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error
 		groups = append(groups, f.group)
 		from, to = min(from, f.first), max(to, f.last)
 	}
-	from -= from % int64(24*time.Hour) // what goes on now may have begun with the day
+	from -= from % int64(24*time.Hour) // an ongoing fragment may start at midnight
 	list, err := json.Marshal(groups)
 	if err != nil {
 		return err
@@ -110,8 +110,8 @@ func fold(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error
 	if err != nil {
 		return err
 	}
-	changed, gone := joinAll(near, hits)
-	for _, f := range gone {
+	changed, deleted := joinAll(near, hits)
+	for _, f := range deleted {
 		if _, err := tx.ExecContext(ctx, `DELETE FROM attacks WHERE grp = $1 AND first = $2`, f.group, f.first); err != nil {
 			return err
 		}
@@ -124,42 +124,42 @@ func fold(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error
 		"ON CONFLICT (grp, first) DO UPDATE SET last = excluded.last, hits = excluded.hits, blocked = excluded.blocked", rows)
 }
 
-// joinAll joins new fragments with those that are there; gone are those whose place in the table is nobody's now.
-func joinAll(there, fresh []fragment) (changed, gone []fragment) {
+// joinAll merges fresh fragments into the existing fragments. It returns the rows to upsert and the rows to delete.
+func joinAll(existing, fresh []fragment) (changed, deleted []fragment) {
 	type key struct{ group, day string }
-	all, is := map[key][]fragment{}, map[key][]bool{} // is new or changed
-	for _, f := range there {
+	all, dirty := map[key][]fragment{}, map[key][]bool{} // whether each fragment is new or changed
+	for _, f := range existing {
 		k := key{f.group, f.day}
-		all[k], is[k] = append(all[k], f), append(is[k], false)
+		all[k], dirty[k] = append(all[k], f), append(dirty[k], false)
 	}
 	for _, f := range fresh {
 		k := key{f.group, f.day}
 		var rest []fragment
 		var flags []bool
 		for i, n := range all[k] {
-			if !f.meets(n) {
-				rest, flags = append(rest, n), append(flags, is[k][i])
+			if !f.adjoins(n) {
+				rest, flags = append(rest, n), append(flags, dirty[k][i])
 				continue
 			}
 			if f.first != n.first {
-				gone = append(gone, n)
+				deleted = append(deleted, n)
 			}
 			f = f.join(n)
 		}
-		all[k], is[k] = append(rest, f), append(flags, true)
+		all[k], dirty[k] = append(rest, f), append(flags, true)
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(all), func(a, b key) int { return slices.Compare([]string{a.day, a.group}, []string{b.day, b.group}) }) {
 		for i, f := range all[k] {
-			if is[k][i] {
+			if dirty[k][i] {
 				changed = append(changed, f)
 			}
 		}
 	}
-	// A place that was left may have been taken again.
-	gone = slices.DeleteFunc(gone, func(g fragment) bool {
+	// Do not delete a key that a merged fragment uses again.
+	deleted = slices.DeleteFunc(deleted, func(g fragment) bool {
 		return slices.ContainsFunc(all[key{g.group, g.day}], func(f fragment) bool { return f.first == g.first })
 	})
-	return changed, gone
+	return changed, deleted
 }
 
 // querier is a database or a transaction.
@@ -183,26 +183,26 @@ func fragments(ctx context.Context, db querier, query string, args ...any) (all 
 	return all, rows.Err()
 }
 
-// AttackQuery selects attacks; zero fields but the tenant select all.
+// AttackQuery filters attacks. Tenant is required, and other zero fields match everything.
 type AttackQuery struct {
 	Tenant fleet.TenantID
 	Host   fleet.HostName
 	Type   fleet.AttackType
-	// Since is the earliest last hit, Until the first one too late.
+	// Since (inclusive) and Until (exclusive) limit the time of the last hit.
 	Since, Until time.Time
-	// Cursor is AttackPage.Next of the page before; the other fields must be the same.
+	// Cursor is the Next value of the previous page. The other fields must not change.
 	Cursor string
-	// Limit bounds the page; DefaultLimit if 0, at most MaxLimit.
+	// Limit is the page size, at most MaxLimit. Zero means DefaultLimit.
 	Limit int
 }
 
-// AttackPage is one page of attacks, that with the latest hit first.
+// AttackPage is a page of attacks, most recent hit first.
 type AttackPage struct {
 	Attacks []fleet.Attack
 	Next    string
 }
 
-// attackCursor is the place of the last attack of a page.
+// attackCursor is the position of the last attack on a page.
 type attackCursor struct {
 	Last  int64  `json:"l"`
 	Group string `json:"g"`
@@ -215,7 +215,7 @@ func (s *Store) Attacks(ctx context.Context, q AttackQuery) (AttackPage, error) 
 		return AttackPage{}, err
 	}
 	if q.Tenant == "" {
-		return AttackPage{}, fleet.Invalid("tenant", "attacks are of one tenant: say which")
+		return AttackPage{}, fleet.Invalid("tenant", "a tenant is required to list attacks")
 	}
 	c, err := readCursor[attackCursor](q.Cursor)
 	if err != nil {
@@ -229,7 +229,7 @@ func (s *Store) Attacks(ctx context.Context, q AttackQuery) (AttackPage, error) 
 	l := attackList{q: q, c: c, limit: plain.Limit, shards: shards}
 	for _, sh := range slices.Backward(shards) {
 		if err := l.read(ctx, sh); err != nil {
-			return AttackPage{}, fmt.Errorf("query attacks of %s: %w", sh.name, s.engine.fail(err))
+			return AttackPage{}, fmt.Errorf("query attacks of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
 		if l.page.Next != "" {
 			break
@@ -241,7 +241,7 @@ func (s *Store) Attacks(ctx context.Context, q AttackQuery) (AttackPage, error) 
 	return l.page, nil
 }
 
-// attackList reads one page.
+// attackList accumulates a page of attacks.
 type attackList struct {
 	q      AttackQuery
 	c      attackCursor
@@ -265,11 +265,11 @@ func (l *attackList) read(ctx context.Context, sh shard) error {
 			return err
 		}
 		for _, f := range found {
-			later, err := neighbours(ctx, l.shards, f, 1)
+			later, err := neighbors(ctx, l.shards, f, 1)
 			if err != nil {
 				return err
 			}
-			if len(later) == 0 { // else it was seen, or is not asked for, as part of what goes on after midnight
+			if len(later) == 0 { // otherwise it is part of an attack that ends on a later day
 				if len(l.page.Attacks) == l.limit {
 					l.page.Next, err = writeCursor(l.c)
 					return err
@@ -287,8 +287,8 @@ func (l *attackList) read(ctx context.Context, sh shard) error {
 	}
 }
 
-// neighbours are the fragments of the day before (-1) or after (1) that are the same attack as f.
-func neighbours(ctx context.Context, shards []shard, f fragment, direction int64) ([]fragment, error) {
+// neighbors returns the fragments of f's attack on the previous (-1) or next (1) day.
+func neighbors(ctx context.Context, shards []shard, f fragment, direction int64) ([]fragment, error) {
 	edge := f.last
 	if direction < 0 {
 		edge = f.first
@@ -307,10 +307,10 @@ func neighbours(ctx context.Context, shards []shard, f fragment, direction int64
 	return nil, nil
 }
 
-// extend adds what came before (-1) or after (1) f, over as many midnights as there are.
+// extend joins f with all earlier (-1) or later (1) fragments of its attack.
 func extend(ctx context.Context, shards []shard, f fragment, direction int64) (fragment, error) {
 	for {
-		more, err := neighbours(ctx, shards, f, direction)
+		more, err := neighbors(ctx, shards, f, direction)
 		if err != nil || len(more) == 0 {
 			return f, err
 		}
@@ -320,9 +320,9 @@ func extend(ctx context.Context, shards []shard, f fragment, direction int64) (f
 	}
 }
 
-// Attack returns the attack with a hit of that group at that time; one of another tenant is ErrNotFound too.
+// Attack returns the attack that includes the group and time in id. Another tenant's attack is ErrNotFound.
 func (s *Store) Attack(ctx context.Context, tenant fleet.TenantID, id fleet.AttackID) (fleet.Attack, error) {
-	notFound := fleet.NewError(fleet.ErrNotFound, "attack", "there is no attack %.100q", string(id))
+	notFound := fleet.NewError(fleet.ErrNotFound, "attack", "attack %.100q does not exist", string(id))
 	group, at, err := fleet.ParseAttackID(id)
 	if err != nil {
 		return fleet.Attack{}, notFound
@@ -334,7 +334,7 @@ func (s *Store) Attack(ctx context.Context, tenant fleet.TenantID, id fleet.Atta
 	defer release()
 	f, err := s.attackAt(ctx, shards, group, at)
 	if err != nil {
-		return fleet.Attack{}, fmt.Errorf("get attack: %w", s.engine.fail(err))
+		return fleet.Attack{}, fmt.Errorf("get attack: %w", s.engine.wrapErr(err))
 	}
 	if f.hits == 0 || tenant != "" && f.tenant != string(tenant) {
 		return fleet.Attack{}, notFound
@@ -342,7 +342,7 @@ func (s *Store) Attack(ctx context.Context, tenant fleet.TenantID, id fleet.Atta
 	return f.attack(), nil
 }
 
-// attackAt is the whole attack around a moment; none has no hits.
+// attackAt returns the whole attack that spans at, or a fragment without hits.
 func (s *Store) attackAt(ctx context.Context, shards []shard, group string, at time.Time) (fragment, error) {
 	for _, sh := range shards {
 		if sh.name != allDays && sh.name != dayOf(at) {

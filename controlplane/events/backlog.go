@@ -8,32 +8,32 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// MaxPlaces bounds the places that one call lists.
-const MaxPlaces = 5000
+// MaxPositions limits the result of Positions.
+const MaxPositions = 5000
 
-// Places lists where a tenant's events are, after one place and in order, at most MaxPlaces. It reads no event: who looks for a
-// few in the events of days asks for those alone (At).
-func (s *Store) Places(ctx context.Context, tenant fleet.TenantID, after Position) ([]Position, error) {
+// Positions returns up to MaxPositions positions of a tenant's events after the given position, in order. It reads no
+// event bodies. Use At to load selected events.
+func (s *Store) Positions(ctx context.Context, tenant fleet.TenantID, after Position) ([]Position, error) {
 	if err := s.engine.ready(ctx); err != nil {
-		return nil, fmt.Errorf("list places of events: %w", err)
+		return nil, fmt.Errorf("list event positions: %w", err)
 	}
 	shards, release := s.engine.shards(dayOf(after.Time), lastDay)
 	defer release()
-	var places []Position
+	var positions []Position
 	for _, sh := range shards {
-		found, err := sh.places(ctx, tenant, after, MaxPlaces-len(places))
+		found, err := sh.positions(ctx, tenant, after, MaxPositions-len(positions))
 		if err != nil {
-			return nil, fmt.Errorf("list places of events of %s: %w", sh.name, s.engine.fail(err))
+			return nil, fmt.Errorf("list event positions of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
-		if places = append(places, found...); len(places) == MaxPlaces {
+		if positions = append(positions, found...); len(positions) == MaxPositions {
 			break
 		}
 	}
-	return places, nil
+	return positions, nil
 }
 
-// places is answered by the index alone.
-func (sh shard) places(ctx context.Context, tenant fleet.TenantID, after Position, limit int) ([]Position, error) {
+// positions is an index-only query.
+func (sh shard) positions(ctx context.Context, tenant fleet.TenantID, after Position, limit int) ([]Position, error) {
 	at := after.Time.UnixNano()
 	rows, err := sh.db.QueryContext(ctx, `SELECT time, id FROM events WHERE tenant = $1 AND time >= $2 AND (time, id) > ($3, $4) ORDER BY time, id LIMIT $5`,
 		columnText(string(tenant)), at, at, string(after.ID), limit)
@@ -41,32 +41,32 @@ func (sh shard) places(ctx context.Context, tenant fleet.TenantID, after Positio
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
-	var places []Position
+	var positions []Position
 	for rows.Next() {
 		var nanos int64
 		var id string
 		if err := rows.Scan(&nanos, &id); err != nil {
 			return nil, err
 		}
-		places = append(places, Position{time.Unix(0, nanos).UTC(), fleet.EventID(id)})
+		positions = append(positions, Position{time.Unix(0, nanos).UTC(), fleet.EventID(id)})
 	}
-	return places, rows.Err()
+	return positions, rows.Err()
 }
 
-// At returns the events at places, in the order of these; those that are past retention are left out.
-func (s *Store) At(ctx context.Context, places []Position) ([]fleet.Event, error) {
+// At returns the events at the given positions, in the same order. Events past retention are omitted.
+func (s *Store) At(ctx context.Context, positions []Position) ([]fleet.Event, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("read events: %w", err)
 	}
-	evs := make([]fleet.Event, 0, len(places))
-	for _, p := range places {
+	evs := make([]fleet.Event, 0, len(positions))
+	for _, p := range positions {
 		day := dayOf(p.Time)
 		shards, release := s.engine.shards(day, day)
 		for _, sh := range shards {
 			found, err := sh.at(ctx, p)
 			if err != nil {
 				release()
-				return nil, fmt.Errorf("read event %s: %w", p.ID, s.engine.fail(err))
+				return nil, fmt.Errorf("read event %s: %w", p.ID, s.engine.wrapErr(err))
 			}
 			evs = append(evs, found...)
 		}
@@ -95,19 +95,19 @@ func (sh shard) at(ctx context.Context, p Position) (evs []fleet.Event, err erro
 	return evs, rows.Err()
 }
 
-// Settled is up to which sequence number of a boot no event will be added any more: they are stored, or nobody has them. It
-// is below the watermark while a Repair still fetches events from other members. The events that this store has
-// stored up to that number have been sent to its subscribers.
+// Settled returns the sequence number up to which a boot gets no more events, because each is stored or lost
+// everywhere. It trails the watermark while a Repair is fetching events. All stored events up to it have been sent to
+// subscribers.
 func (s *Store) Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	through, err := s.Through(ctx, node, boot)
+	through, err := s.Watermark(ctx, node, boot)
 	if err != nil || s.Shared() {
 		return through, err
 	}
 	var first uint64
 	if err := s.marks.db.QueryRowContext(ctx, `SELECT coalesce(min(first), 0) FROM missing WHERE node = $1 AND boot = $2`, string(node), boot).Scan(&first); err != nil {
-		return 0, fmt.Errorf("read missing events: %w", s.engine.fail(err))
+		return 0, fmt.Errorf("read missing events: %w", s.engine.wrapErr(err))
 	}
 	if first > 0 {
 		through = min(through, first-1)

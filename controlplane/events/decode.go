@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// reason is why a message was rejected.
+// reason is the cause of a message rejection.
 type reason string
 
 const (
@@ -21,21 +21,21 @@ const (
 
 var reasons = []reason{rejectedSize, rejectedFormat, rejectedNode, rejectedInvalid, rejectedTime}
 
-// maxAhead is how far a node's clock may be ahead; more would fill the store with files of the future.
+// maxAhead limits how far a node's clock may be ahead, to bound the number of files for future days.
 const maxAhead = 24 * time.Hour
 
-// nodeOf is the node that may publish on subject, as the members' authenticator holds.
+// nodeOf returns the node that published on subject. NATS authorization lets each node publish only on its own subject.
 func nodeOf(subject string) fleet.NodeID {
 	node, _ := strings.CutPrefix(subject, fleet.NodeID("").EventSubject())
 	return fleet.NodeID(node)
 }
 
-// decode reads a message that node published. The event in it is within all limits, of that node, and of a time that the
-// store keeps.
-func decode(node fleet.NodeID, data []byte, kept window) (fleet.EventMessage, reason, error) {
+// decode parses a message from node. It checks the limits, that the event belongs to node, and that its time is in the
+// window.
+func decode(node fleet.NodeID, data []byte, accepted window) (fleet.EventMessage, reason, error) {
 	var m fleet.EventMessage
 	if len(data) > fleet.MaxEventBytes {
-		return m, rejectedSize, fleet.NewError(fleet.ErrTooLarge, "event", "an event of %d bytes; the limit is %d", len(data), fleet.MaxEventBytes)
+		return m, rejectedSize, fleet.NewError(fleet.ErrTooLarge, "event", "the event has %d bytes; the limit is %d", len(data), fleet.MaxEventBytes)
 	}
 	if err := fleet.DecodeStrict(data, &m); err != nil {
 		return m, rejectedFormat, err
@@ -47,18 +47,18 @@ func decode(node fleet.NodeID, data []byte, kept window) (fleet.EventMessage, re
 		return m, rejectedInvalid, err
 	}
 	if m.Watermark >= m.Event.Seq {
-		return m, rejectedInvalid, fleet.Invalid("released", "event %d is sent although the node released up to %d", m.Event.Seq, m.Watermark)
+		return m, rejectedInvalid, fleet.Invalid("released", "event %d is not above the node's watermark %d", m.Event.Seq, m.Watermark)
 	}
-	if t := m.Event.Time; !kept.holds(t) {
-		return m, rejectedTime, fleet.Invalid("time", "an event of %s is past retention or of the future: check the node's clock", t.UTC().Format(time.DateOnly))
+	if t := m.Event.Time; !accepted.contains(t) {
+		return m, rejectedTime, fleet.Invalid("time", "an event from %s is past retention or in the future: check the node's clock", t.UTC().Format(time.DateOnly))
 	}
 	return m, "", nil
 }
 
-var errNoIdentity = errors.New("the message does not say which event it is")
+var errNoIdentity = errors.New("the message has no valid event ID")
 
-// identify finds which event a rejected message was, so that the node's watermark can pass it: from the message id that
-// the node gave, if that names the node itself.
+// identify derives the sequence number of a rejected message from its message ID, so that the watermark can advance
+// past it. The ID must belong to node.
 func identify(node fleet.NodeID, messageID string) (Span, error) {
 	n, boot, seq, err := fleet.ParseEventID(fleet.EventID(messageID))
 	if err != nil || n != node || seq == 0 {

@@ -22,9 +22,9 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"event":{"node_id":"n1"}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, why, err := decode("n1", data, window{now.Add(-DefaultRetention), now.Add(maxAhead)})
-		if (err == nil) != (why == "") {
-			t.Fatalf("reason %q with error %v", why, err)
+		m, cause, err := decode("n1", data, window{now.Add(-DefaultRetention), now.Add(maxAhead)})
+		if (err == nil) != (cause == "") {
+			t.Fatalf("reason %q with error %v", cause, err)
 		}
 		if err != nil {
 			return
@@ -37,7 +37,7 @@ func FuzzDecode(f *testing.F) {
 			t.Fatal(err)
 		}
 		if _, _, err := decode("n1", again, window{now.Add(-DefaultRetention), now.Add(maxAhead)}); err != nil && len(again) <= fleet.MaxEventBytes {
-			t.Fatalf("not accepted again: %v", err)
+			t.Fatalf("round trip rejected: %v", err)
 		}
 	})
 }
@@ -56,7 +56,7 @@ func FuzzCursor(f *testing.F) {
 	})
 }
 
-func TestASubjectNamesItsNode(t *testing.T) {
+func TestNodeOf(t *testing.T) {
 	if got := nodeOf(fleet.NodeID("n1").EventSubject()); got != "n1" {
 		t.Errorf("%q", got)
 	}

@@ -2,8 +2,8 @@ package events
 
 import "context"
 
-// Audit looks at the whole ledger, and returns by how many hits it does not balance.
-func (s *Store) Audit(ctx context.Context) uint64 {
-	s.audit(ctx)
+// CheckLedger checks the ledger and returns the number of unaccounted hits.
+func (s *Store) CheckLedger(ctx context.Context) uint64 {
+	s.checkLedger(ctx)
 	return s.unaccounted.Load()
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/events"
 )
 
-func TestAMemberWithAFullDiskAcknowledgesNothingAndTakesAllAfterwards(t *testing.T) {
+func TestProjection_DiskFull(t *testing.T) {
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=8m"); err != nil {
-		t.Skipf("a small disk cannot be mounted here (%v): root can", err)
+		t.Skipf("cannot mount a tmpfs without root: %v", err)
 	}
 	n := startNATS(t)
 	m := startMember(t, n, "m1", 1, dir)
@@ -26,7 +26,7 @@ func TestAMemberWithAFullDiskAcknowledgesNothingAndTakesAllAfterwards(t *testing
 		}
 	}
 	load(100)
-	eventually(t, "the store takes events", func() bool { return ledger(s).Stored == 100 })
+	eventually(t, "events are stored", func() bool { return ledger(s).Stored == 100 })
 
 	filler, err := os.Create(filepath.Join(dir, "filler"))
 	if err != nil {
@@ -39,25 +39,25 @@ func TestAMemberWithAFullDiskAcknowledgesNothingAndTakesAllAfterwards(t *testing
 		t.Fatal(err)
 	}
 	load(2000)
-	eventually(t, "the node keeps what the member does not take", func() bool { l := ledger(s); return l.Detected == 2100 && l.Spooled > 0 })
+	eventually(t, "the node spools unacknowledged events", func() bool { l := ledger(s); return l.Detected == 2100 && l.Spooled > 0 })
 	if got := ledger(s); got.Stored+got.Spooled != 2100 {
 		t.Errorf("%+v", got)
 	}
-	if held := m.count(t); uint64(held) < ledger(s).Stored {
-		t.Errorf("%d events are stored and %d acknowledged", held, ledger(s).Stored)
+	if stored := m.count(t); uint64(stored) < ledger(s).Stored {
+		t.Errorf("%d events are stored and %d acknowledged", stored, ledger(s).Stored)
 	}
 	if err := errors.Join(filler.Close(), os.Remove(filler.Name())); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the store takes the rest", func() bool { return ledger(s).Stored == 2100 })
-	balances(t, m.store, 2100)
+	eventually(t, "the remaining events are stored", func() bool { return ledger(s).Stored == 2100 })
+	awaitBalanced(t, m.store, 2100)
 	m.stop()
 	if err := errors.Join(m.store.Close(), syscall.Unmount(dir, 0)); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
+func TestProjection_NodeClockJump(t *testing.T) {
 	n := startNATS(t)
 	m := startMember(t, n, "m1", 1, t.TempDir())
 	s, _ := startNode(t, n, t.TempDir(), "b1")
@@ -72,12 +72,12 @@ func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
 		jump(by)
 	}
 	eventually(t, "all are stored", func() bool { return ledger(s).Stored == 200 })
-	balances(t, m.store, 200)
+	awaitBalanced(t, m.store, 200)
 
-	// Years ahead they are refused: that is no event of today, and the ledger says why they are lost.
+	// Events years ahead are rejected, and the ledger records the reason.
 	jump(3 * 365 * 24 * time.Hour)
 	jump(0)
-	eventually(t, "the node is rid of them", func() bool { l := ledger(s); return l.Detected == 300 && l.Spooled == 0 })
+	eventually(t, "the spool is empty", func() bool { l := ledger(s); return l.Detected == 300 && l.Spooled == 0 })
 	all, err := m.store.Ledger(t.Context(), events.LedgerQuery{})
 	if err != nil || len(all) != 1 || all[0].Stored != 250 || all[0].Detected != 300 || all[0].Dropped["time"] != 50 || !all[0].Balanced {
 		t.Errorf("%+v, %v", all, err)
@@ -87,7 +87,7 @@ func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
 	}
 }
 
-func TestAMemberWhoseClockJumpsNeitherDeletesNorRefusesEvents(t *testing.T) {
+func TestProjection_MemberClockJump(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	var off, later atomic.Int64
 	n, start := startNATS(t), time.Now()
@@ -101,14 +101,14 @@ func TestAMemberWhoseClockJumpsNeitherDeletesNorRefusesEvents(t *testing.T) {
 		off.Store(int64(by))
 		s.Append(recent("", "", 0))
 		sent++
-		eventually(t, "the node is rid of it", func() bool { return ledger(s).Stored == sent })
+		eventually(t, "the event is acknowledged", func() bool { return ledger(s).Stored == sent })
 	}
 	for _, by := range []time.Duration{0, year, -year, 0} {
 		send(by)
 	}
-	balances(t, m.store, 4)
+	awaitBalanced(t, m.store, 4)
 
-	// A clock that nobody sets back was right.
+	// A jump that persists for a day becomes trusted.
 	send(year)
 	later.Store(int64(25 * time.Hour))
 	send(year)

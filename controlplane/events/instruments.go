@@ -34,16 +34,16 @@ func byReason(r reason) metric.MeasurementOption {
 	return metric.WithAttributes(attribute.String("reason", string(r)))
 }
 
-func gaugeGaps(t *observability.Telemetry, m *marks) {
+func registerGapGauge(t *observability.Telemetry, m *marks) {
 	t.Gauge("edgefleet_events_watermark_gaps", func() []observability.Sample {
 		return []observability.Sample{{Value: float64(m.openGaps())}}
 	})
 }
 
-func (m instruments) stored(ctx context.Context, added, held int, took time.Duration) {
+func (m instruments) stored(ctx context.Context, added, duplicates int, elapsed time.Duration) {
 	m.storedTotal.Add(ctx, int64(added))
-	m.duplicates.Add(ctx, int64(held))
-	m.put.Record(ctx, took.Seconds())
+	m.duplicates.Add(ctx, int64(duplicates))
+	m.put.Record(ctx, elapsed.Seconds())
 }
 
 func (m instruments) rejected(ctx context.Context, r reason) {

@@ -14,19 +14,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// accountKey names an account: a tenant's hits of a UTC day in one boot of a node.
+// accountKey identifies the account of a tenant's hits for a UTC day and node boot.
 type accountKey struct {
 	day, tenant, node, boot string
 }
 
-// account is what events tell together (stored, sampled, dropped), beside the node's own count: base before the first of them,
-// total as of the event with the number last.
+// account holds the sums from stored events (stored, sampled, dropped) and the node's running count. base is that count
+// before the first event, and total is the count as of event last.
 type account struct {
 	stored, sampled, base, total, last uint64
 	dropped                            map[string]uint64
 }
 
-func (a *account) told() uint64 {
+func (a *account) accounted() uint64 {
 	n := a.stored + a.sampled
 	for _, d := range a.dropped {
 		n += d
@@ -34,9 +34,8 @@ func (a *account) told() uint64 {
 	return n
 }
 
-// enter adds events that are new to the ledger, in the transaction that stores them: each counts once, however often it
-// comes.
-func enter(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error {
+// updateLedger adds new events to the ledger in the transaction that stores them, so that each counts exactly once.
+func updateLedger(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) error {
 	accounts := map[accountKey]*account{}
 	for _, ev := range fresh {
 		k := accountKey{dayOf(ev.Time), string(ev.Tenant), string(ev.NodeID), ev.Boot}
@@ -53,22 +52,23 @@ func enter(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) erro
 			a.dropped[reason] += n
 		}
 	}
-	return write(ctx, tx, d, accounts)
+	return writeAccounts(ctx, tx, d, accounts)
 }
 
-// refusedBoot is beside the boots of a node: what members refused is accounted for under the day on which they did.
-const refusedBoot = "refused"
+// rejectedBoot is the pseudo boot for rejected events, which are recorded under the day of their rejection.
+const rejectedBoot = "refused"
 
-// Refuse is Skip of hits that cannot be stored under their own time: the ledger has them as dropped.
-func (s *Store) Refuse(ctx context.Context, evs ...fleet.Event) error {
+// Reject skips events whose time is outside the accepted window, and records their hits as dropped.
+func (s *Store) Reject(ctx context.Context, evs ...fleet.Event) error {
 	accounts := map[accountKey]*account{}
 	for _, ev := range evs {
-		// Only what is skipped for the first time counts: a crash right here costs the ledger a batch of refused hits.
+		// Count an event only the first time it is skipped. A crash here loses one batch of rejected hits from the
+		// ledger.
 		n, err := s.Skip(ctx, Span{ev.NodeID, ev.Boot, ev.Seq, ev.Seq})
 		if err != nil {
 			return err
 		}
-		k := accountKey{dayOf(s.o.Now()), string(ev.Tenant), string(ev.NodeID), refusedBoot}
+		k := accountKey{dayOf(s.o.Now()), string(ev.Tenant), string(ev.NodeID), rejectedBoot}
 		if accounts[k] == nil {
 			accounts[k] = &account{dropped: map[string]uint64{}}
 		}
@@ -78,16 +78,16 @@ func (s *Store) Refuse(ctx context.Context, evs ...fleet.Event) error {
 	}
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	err := s.engine.change(ctx, dayOf(s.o.Now()), func(tx *sql.Tx) error { return write(ctx, tx, s.engine.dialect(), accounts) })
+	err := s.engine.update(ctx, dayOf(s.o.Now()), func(tx *sql.Tx) error { return writeAccounts(ctx, tx, s.engine.dialect(), accounts) })
 	if err != nil {
-		return fmt.Errorf("refuse events: %w", s.engine.fail(err))
+		return fmt.Errorf("record rejected events: %w", s.engine.wrapErr(err))
 	}
 	return nil
 }
 
-func write(ctx context.Context, tx *sql.Tx, d dialect, accounts map[accountKey]*account) error {
+func writeAccounts(ctx context.Context, tx *sql.Tx, d dialect, accounts map[accountKey]*account) error {
 	var rows, lost [][]any
-	// The same order for all, so that members that share the tables never wait for each other in a circle.
+	// Write in a fixed order, so that members sharing the tables do not deadlock.
 	for _, k := range slices.SortedFunc(maps.Keys(accounts), accountKey.compare) {
 		a := accounts[k]
 		rows = append(rows, []any{k.day, k.tenant, k.node, k.boot, int64(a.stored), int64(a.sampled), int64(a.base), int64(a.total), int64(a.last)})
@@ -104,7 +104,7 @@ func write(ctx context.Context, tx *sql.Tx, d dialect, accounts map[accountKey]*
 			ON CONFLICT (tenant, node, boot, day, reason) DO UPDATE SET hits = lost.hits + excluded.hits`, lost)
 	}
 	if err != nil {
-		return fmt.Errorf("enter into the ledger: %w", err)
+		return fmt.Errorf("update ledger: %w", err)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func (k accountKey) compare(o accountKey) int {
 	return cmp.Or(cmp.Compare(k.tenant, o.tenant), cmp.Compare(k.node, o.node), cmp.Compare(k.boot, o.boot), cmp.Compare(k.day, o.day))
 }
 
-// reported are the counts of nodes with events on their way, as their last reports say.
+// reported holds the latest reported counts of nodes with spooled events.
 type reported struct {
 	mu    sync.Mutex
 	nodes map[fleet.NodeID]nodeTotals
@@ -124,10 +124,10 @@ type nodeTotals struct {
 	totals []fleet.SpoolTotal
 }
 
-// reportedFor is how long the last report of a silent node counts: its disk may come back.
-const reportedFor = 30 * 24 * time.Hour
+// reportTTL is how long the last report of an unreachable node counts, because its spool may still be recovered.
+const reportTTL = 30 * 24 * time.Hour
 
-// Report takes what a node says of its spool; it never blocks.
+// Report records the spool totals of a node's report. It does no I/O.
 func (s *Store) Report(r fleet.Report) {
 	s.reported.mu.Lock()
 	defer s.reported.mu.Unlock()
@@ -141,11 +141,11 @@ func (s *Store) Report(r fleet.Report) {
 	s.reported.nodes[r.Node] = nodeTotals{s.o.Now(), r.Spooled}
 }
 
-// LedgerQuery selects accounts; zero fields select all.
+// LedgerQuery filters the ledger. Zero fields match everything.
 type LedgerQuery struct {
 	Tenant fleet.TenantID
 	Node   fleet.NodeID
-	// Since and Until are in the first and the last UTC day that counts; all that are kept if zero.
+	// Since and Until select the first and last UTC day, inclusive.
 	Since, Until time.Time
 }
 
@@ -160,24 +160,23 @@ func (q LedgerQuery) days() (from, to string) {
 	return from, to
 }
 
-// auditEvery is how often the whole ledger is looked at for what does not balance, auditDays how many days of it, and
-// auditAccounts how many accounts they may have.
+// The interval of the ledger check, and the days and accounts that it covers.
 const (
-	auditEvery    = time.Minute
-	auditDays     = 2
-	auditAccounts = 5_000_000
+	ledgerCheckInterval = time.Minute
+	ledgerCheckDays     = 2
+	ledgerCheckAccounts = 5_000_000
 )
 
-// audit keeps the metric of what is unaccounted for. Only the projection calls it.
-func (s *Store) audit(ctx context.Context) {
+// checkLedger updates the metric of unaccounted hits. Only the projection calls it.
+func (s *Store) checkLedger(ctx context.Context) {
 	now := s.o.Now()
-	if now.Sub(s.audited) < auditEvery && !now.Before(s.audited) {
+	if now.Sub(s.ledgerChecked) < ledgerCheckInterval && !now.Before(s.ledgerChecked) {
 		return
 	}
-	s.audited = now
-	all, err := s.ledger(ctx, LedgerQuery{Since: now.Add(-(auditDays - 1) * 24 * time.Hour)}, auditAccounts)
+	s.ledgerChecked = now
+	all, err := s.ledger(ctx, LedgerQuery{Since: now.Add(-(ledgerCheckDays - 1) * 24 * time.Hour)}, ledgerCheckAccounts)
 	if err != nil {
-		s.o.Telemetry.Logger.WarnContext(ctx, "the ledger of events was not looked at", "err", err)
+		s.o.Telemetry.Logger.WarnContext(ctx, "failed to check event ledger", "err", err)
 		return
 	}
 	n := uint64(0)
@@ -185,40 +184,40 @@ func (s *Store) audit(ctx context.Context) {
 		n += a.Missing + a.Surplus
 	}
 	if n > 0 && s.unaccounted.Load() == 0 {
-		s.o.Telemetry.Logger.ErrorContext(ctx, "the ledger of events does not balance: 'fleetctl event ledger' says where", "hits", n)
+		s.o.Telemetry.Logger.ErrorContext(ctx, "event ledger does not balance: see 'fleetctl event ledger'", "hits", n)
 	}
 	s.unaccounted.Store(n)
 }
 
-// Ledger returns the accounts of tenants and nodes, in their order.
+// Ledger returns the ledger entries, sorted by tenant and node.
 func (s *Store) Ledger(ctx context.Context, q LedgerQuery) ([]fleet.EventLedger, error) {
 	return s.ledger(ctx, q, MaxGroups)
 }
 
-// ledger is Ledger of at most limit accounts.
+// ledger is like Ledger but fails beyond limit accounts.
 func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.EventLedger, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("read ledger: %w", err)
 	}
-	// What nodes said is looked at first: the events of it may be stored meanwhile, not the other way round.
-	said := s.said(q)
+	// Read the reports first. Their events may be stored in the meantime, but not the reverse.
+	totals := s.reportedTotals(q)
 	settled, err := s.settled(ctx, q.Node)
 	if err != nil {
-		return nil, fmt.Errorf("read ledger: %w", s.engine.fail(err))
+		return nil, fmt.Errorf("read ledger: %w", s.engine.wrapErr(err))
 	}
 	accounts, err := s.accounts(ctx, q, limit)
 	if err != nil {
-		return nil, fmt.Errorf("read ledger: %w", s.engine.fail(err))
+		return nil, fmt.Errorf("read ledger: %w", s.engine.wrapErr(err))
 	}
-	for k := range said {
+	for k := range totals {
 		if accounts[k] == nil {
 			accounts[k] = &account{}
 		}
 	}
-	if s.Shared() { // nobody has what came before it was made; a member of its own fetches that from the others
+	if s.Shared() { // events from before a shared store existed are unrecoverable, whereas a local store repairs them
 		for k, a := range accounts {
 			a.total -= min(a.total, a.base)
-			said[k] -= min(said[k], a.base)
+			totals[k] -= min(totals[k], a.base)
 		}
 	}
 	var all []fleet.EventLedger
@@ -226,7 +225,7 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 		if n := len(all); n == 0 || string(all[n-1].Tenant) != k.tenant || string(all[n-1].Node) != k.node {
 			all = append(all, fleet.EventLedger{Tenant: fleet.TenantID(k.tenant), Node: fleet.NodeID(k.node), Dropped: map[string]uint64{}})
 		}
-		accounts[k].addTo(&all[len(all)-1], said[k], settled[bootKey{fleet.NodeID(k.node), k.boot}])
+		accounts[k].addTo(&all[len(all)-1], totals[k], settled[bootKey{fleet.NodeID(k.node), k.boot}])
 	}
 	for i := range all {
 		all[i].Explain()
@@ -234,13 +233,13 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 	return all, nil
 }
 
-// addTo adds a to the account of its tenant and node. said is what the node counted last, settled up to where every number
-// of the boot is either here or nowhere.
-func (a *account) addTo(all *fleet.EventLedger, said, settled uint64) {
-	told := a.told()
-	detected := max(a.total, said)
+// addTo adds a to the entry of its tenant and node. reported is the node's latest count, and settled the boot's settled
+// sequence number.
+func (a *account) addTo(all *fleet.EventLedger, reported, settled uint64) {
+	accounted := a.accounted()
+	detected := max(a.total, reported)
 	if detected == 0 {
-		detected = told // events without a count
+		detected = accounted // events without a running count
 	}
 	all.Stored += a.stored
 	all.Sampled += a.sampled
@@ -249,25 +248,25 @@ func (a *account) addTo(all *fleet.EventLedger, said, settled uint64) {
 	}
 	all.Detected += detected
 	switch {
-	case told > detected:
-		all.Surplus += told - detected
+	case accounted > detected:
+		all.Surplus += accounted - detected
 	case a.last <= settled:
-		missing := max(a.total, told) - told
+		missing := max(a.total, accounted) - accounted
 		all.Missing += missing
-		all.Spooled += detected - told - missing
+		all.Spooled += detected - accounted - missing
 	default:
-		all.Spooled += detected - told
+		all.Spooled += detected - accounted
 	}
 }
 
-// said is what nodes reported of accounts that q selects.
-func (s *Store) said(q LedgerQuery) map[accountKey]uint64 {
+// reportedTotals returns the nodes' reported counts for the accounts that match q.
+func (s *Store) reportedTotals(q LedgerQuery) map[accountKey]uint64 {
 	from, to := q.days()
 	out := map[accountKey]uint64{}
 	s.reported.mu.Lock()
 	defer s.reported.mu.Unlock()
 	for node, r := range s.reported.nodes {
-		if s.o.Now().Sub(r.at) > reportedFor {
+		if s.o.Now().Sub(r.at) > reportTTL {
 			delete(s.reported.nodes, node)
 			continue
 		}
@@ -280,7 +279,7 @@ func (s *Store) said(q LedgerQuery) map[accountKey]uint64 {
 	return out
 }
 
-// settled is up to where each boot's numbers are stored, or were passed and are at no other member either.
+// settled returns each boot's sequence number up to which events are stored or lost on all members.
 func (s *Store) settled(ctx context.Context, node fleet.NodeID) (map[bootKey]uint64, error) {
 	out := map[bootKey]uint64{}
 	read := func(query string, fn func(k bootKey, n uint64)) error {
@@ -307,7 +306,7 @@ func (s *Store) settled(ctx context.Context, node fleet.NodeID) (map[bootKey]uin
 	return out, err
 }
 
-// accounts reads the ledger of all days of q, limit accounts at most.
+// accounts reads the accounts that match q, and fails beyond limit.
 func (s *Store) accounts(ctx context.Context, q LedgerQuery, limit int) (map[accountKey]*account, error) {
 	from, to := q.days()
 	var w clauses
@@ -322,7 +321,7 @@ func (s *Store) accounts(ctx context.Context, q LedgerQuery, limit int) (map[acc
 			return nil, err
 		}
 		if len(all) > limit {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "tenant", "more than %d accounts: name a tenant, a node, or a shorter time", limit)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "tenant", "more than %d ledger accounts: filter by tenant, node or a shorter time range", limit)
 		}
 	}
 	return all, nil
@@ -358,7 +357,7 @@ func (sh shard) ledger(ctx context.Context, w clauses, limit int, all map[accoun
 			return err
 		}
 		if a := all[k]; a != nil {
-			if a.dropped == nil { // most have none
+			if a.dropped == nil { // allocated lazily
 				a.dropped = map[string]uint64{}
 			}
 			a.dropped[reason] = n

@@ -35,27 +35,28 @@ CREATE TABLE IF NOT EXISTS born (at INTEGER NOT NULL) STRICT;
 `
 
 const (
-	// keepMarks is how long the watermark of a silent boot is remembered.
-	keepMarks = 365 * 24 * time.Hour
-	// maxRanges bounds what is remembered above a gap; what is forgotten there is sent again.
+	// markRetention is how long the watermark of an inactive boot is retained.
+	markRetention = 365 * 24 * time.Hour
+	// maxRanges limits the ranges tracked above a gap. The node resends any that are dropped.
 	maxRanges = 1024
-	// gapAge is how long a sequence number is missing before it counts as a gap: less is a resend on its way.
+	// gapAge is how long a sequence number must be missing to count as a gap rather than a pending resend.
 	gapAge = time.Minute
-	// gapForgotten is how long a boot is silent before its gap no longer counts: its node's disk is gone.
-	gapForgotten = 24 * time.Hour
+	// gapExpiry is the inactivity after which a boot's gap is ignored, because its spool is presumed lost.
+	gapExpiry = 24 * time.Hour
 )
 
-// marks are the watermarks of all boots. They outlive the events: a boot's events may be past retention.
+// marks stores the watermarks of all boots. They outlive the events' retention.
 type marks struct {
 	db  *sql.DB
 	now func() time.Time
-	// lock is a statement that keeps other members from the watermarks until the transaction ends; empty: they have none here.
+	// lock is the statement that locks the watermarks against other members for a transaction. It is empty for a local
+	// store.
 	lock string
 
 	mu sync.Mutex
-	// born is when this store was made.
-	born time.Time
-	// gaps are the boots with something stored above a missing sequence number; metrics read it without the database.
+	// created is the creation time of the store.
+	created time.Time
+	// gaps caches, for metrics, the boots with events stored above a missing sequence number.
 	gaps map[bootKey]gap
 }
 
@@ -66,7 +67,7 @@ type bootKey struct {
 
 type gap struct{ since, updated time.Time }
 
-// mark is one row: everything up to Through, and the ranges above the gap that follows it.
+// mark is a boot's watermark and the ranges stored above the first gap.
 type mark struct {
 	through uint64
 	ahead   []seqRange
@@ -82,20 +83,20 @@ func openMarks(dir string, now func() time.Time) (*marks, error) {
 		return nil, err
 	}
 	m := &marks{db: db, now: now, gaps: map[bootKey]gap{}}
-	if err := m.read(context.Background()); err != nil {
+	if err := m.load(context.Background()); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return m, nil
 }
 
-// read loads when the store was made, which is now if it is new, and the gaps.
-func (m *marks) read(ctx context.Context) error {
+// load reads the gaps and the store's creation time, which it sets on first use.
+func (m *marks) load(ctx context.Context) error {
 	if _, err := m.db.ExecContext(ctx, `INSERT INTO born SELECT CAST($1 AS BIGINT) WHERE NOT EXISTS (SELECT 1 FROM born)`, m.now().UnixNano()); err != nil {
-		return fmt.Errorf("date the event store: %w", err)
+		return fmt.Errorf("set event store creation time: %w", err)
 	}
 	var at int64
 	if err := m.db.QueryRowContext(ctx, `SELECT min(at) FROM born`).Scan(&at); err != nil {
-		return fmt.Errorf("date of the event store: %w", err)
+		return fmt.Errorf("read event store creation time: %w", err)
 	}
 	rows, err := m.db.QueryContext(ctx, `SELECT node, boot, gap_since, updated FROM marks WHERE gap_since > 0`)
 	if err != nil {
@@ -104,7 +105,7 @@ func (m *marks) read(ctx context.Context) error {
 	defer func() { _ = rows.Close() }()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.born = time.Unix(0, at).UTC()
+	m.created = time.Unix(0, at).UTC()
 	for rows.Next() {
 		var k bootKey
 		var since, updated int64
@@ -116,15 +117,15 @@ func (m *marks) read(ctx context.Context) error {
 	return rows.Err()
 }
 
-// madeAt is when the store was made; zero while nobody has reached it.
-func (m *marks) madeAt() time.Time {
+// createdAt returns the store's creation time, or zero before the first connection.
+func (m *marks) createdAt() time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.born
+	return m.created
 }
 
-// cover adds spans in one transaction and returns how many sequence numbers were new. With missed, those are remembered as
-// missing, unless the store is shared.
+// cover adds spans in one transaction and returns the number of new sequence numbers. If missed is set, a local store
+// also records them as missing.
 func (m *marks) cover(ctx context.Context, spans []Span, missed bool) (added uint64, err error) {
 	byBoot := map[bootKey][]Span{}
 	for _, s := range spans {
@@ -135,7 +136,7 @@ func (m *marks) cover(ctx context.Context, spans []Span, missed bool) (added uin
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	if m.lock != "" {
 		if _, err := tx.ExecContext(ctx, m.lock); err != nil {
 			return 0, err
@@ -155,7 +156,7 @@ func (m *marks) cover(ctx context.Context, spans []Span, missed bool) (added uin
 		added += n
 		for _, s := range spans {
 			if missed && m.lock == "" {
-				if err := noteMissing(ctx, tx, before, s); err != nil {
+				if err := insertMissing(ctx, tx, before, s); err != nil {
 					return 0, err
 				}
 			}
@@ -178,11 +179,11 @@ func (m *marks) cover(ctx context.Context, spans []Span, missed bool) (added uin
 	if err := tx.Commit(); err != nil {
 		return 0, err
 	}
-	m.note(changed, now)
+	m.updateGaps(changed, now)
 	return added, nil
 }
 
-func (m *marks) note(changed map[bootKey]mark, now time.Time) {
+func (m *marks) updateGaps(changed map[bootKey]mark, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for k, mk := range changed {
@@ -193,13 +194,13 @@ func (m *marks) note(changed map[bootKey]mark, now time.Time) {
 	}
 }
 
-// openGaps counts the boots of live nodes that have missed a sequence number for longer than gapAge.
+// openGaps counts the active boots with a gap older than gapAge.
 func (m *marks) openGaps() (n int) {
 	now := m.now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, g := range m.gaps {
-		if now.Sub(g.since) > gapAge && now.Sub(g.updated) < gapForgotten {
+		if now.Sub(g.since) > gapAge && now.Sub(g.updated) < gapExpiry {
 			n++
 		}
 	}
@@ -221,7 +222,7 @@ func readMark(ctx context.Context, tx *sql.Tx, k bootKey) (mark, error) {
 		mk.since = time.Unix(0, since)
 	}
 	if err := json.Unmarshal([]byte(ahead), &mk.ahead); err != nil {
-		return mark{}, fleet.NewError(fleet.ErrCorrupt, "watermark", "the watermark of node %s is damaged: %v", k.node, err)
+		return mark{}, fleet.NewError(fleet.ErrCorrupt, "watermark", "the watermark of node %s is corrupt: %v", k.node, err)
 	}
 	return mk, nil
 }
@@ -241,7 +242,7 @@ func writeMark(ctx context.Context, tx *sql.Tx, k bootKey, mk mark, now time.Tim
 	return err
 }
 
-// add returns the mark with spans covered, and how many sequence numbers were new.
+// add returns the mark extended by spans, and the number of new sequence numbers.
 func (mk mark) add(spans []Span) (mark, uint64) {
 	all := slices.Clone(mk.ahead)
 	for _, s := range spans {
@@ -283,11 +284,11 @@ func (m *marks) through(ctx context.Context, node fleet.NodeID, boot string) (ui
 	return n, err
 }
 
-// prune forgets boots that were silent for long.
+// prune deletes the watermarks of boots inactive for markRetention.
 func (m *marks) prune(ctx context.Context, now time.Time) error {
-	before := now.Add(-keepMarks)
+	before := now.Add(-markRetention)
 	if _, err := m.db.ExecContext(ctx, `DELETE FROM marks WHERE updated < $1`, before.UnixNano()); err != nil {
-		return fmt.Errorf("forget watermarks: %w", err)
+		return fmt.Errorf("delete old watermarks: %w", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

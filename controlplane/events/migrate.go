@@ -13,16 +13,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// migrations are numbered from 0001 without a gap; one that was released is never changed.
+// migrations are numbered consecutively from 0001. A released migration must never change.
 //
 //go:embed migrations/*.sql
 var migrations embed.FS
 
-// oldestPostgres is the first version with all that the migrations need.
+// oldestPostgres is the minimum supported server version.
 const oldestPostgres = 130000
 
-// migrate brings the tables to the version of this binary, all in one transaction. A newer version is refused: this
-// binary does not know what it means.
+// migrate applies the pending migrations in a single transaction. It rejects a schema newer than this binary.
 func (e *postgres) migrate(ctx context.Context) error {
 	files, err := fs.Glob(migrations, "migrations/*.sql") // sorted
 	if err != nil {
@@ -32,7 +31,7 @@ func (e *postgres) migrate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	if err := checkServer(ctx, tx); err != nil {
 		return err
 	}
@@ -46,7 +45,7 @@ func (e *postgres) migrate(ctx context.Context) error {
 		return err
 	}
 	if at > len(files) {
-		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's tables have version %d and this member knows up to %d: upgrade the member", at, len(files))
+		return fleet.NewError(fleet.ErrUnavailable, "", "the event store schema has version %d, but this member supports up to %d: upgrade the member", at, len(files))
 	}
 	for i, name := range files[at:] {
 		text, err := fs.ReadFile(migrations, name)
@@ -64,12 +63,12 @@ func (e *postgres) migrate(ctx context.Context) error {
 		return err
 	}
 	if at < len(files) {
-		e.log.InfoContext(ctx, "upgraded the tables of the event store", "from", at, "to", len(files))
+		e.log.InfoContext(ctx, "migrated event store schema", "from", at, "to", len(files))
 	}
 	return nil
 }
 
-// checkServer refuses a server that would lose what is acknowledged, or is too old.
+// checkServer rejects a server that is too old or could lose acknowledged writes.
 func checkServer(ctx context.Context, tx *sql.Tx) error {
 	var version, fsync string
 	err := errors.Join(tx.QueryRowContext(ctx, "SHOW server_version_num").Scan(&version), tx.QueryRowContext(ctx, "SHOW fsync").Scan(&fsync))
@@ -80,7 +79,7 @@ func checkServer(ctx context.Context, tx *sql.Tx) error {
 		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's PostgreSQL has version number %s: it must be %d or newer", version, oldestPostgres)
 	}
 	if fsync != "on" {
-		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's PostgreSQL runs with fsync = %s and may lose what was acknowledged: set fsync = on", fsync)
+		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's PostgreSQL runs with fsync = %s and may lose acknowledged events: set fsync = on", fsync)
 	}
 	return nil
 }

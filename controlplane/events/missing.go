@@ -10,45 +10,49 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Held is how far a member holds a boot.
-type Held struct {
-	Node    fleet.NodeID `json:"node"`
-	Boot    string       `json:"boot"`
-	Through uint64       `json:"through"`
-	// Updated is when that changed last.
+// BootWatermark is a member's watermark for one boot of a node.
+type BootWatermark struct {
+	// Node is the node ID.
+	Node fleet.NodeID `json:"node"`
+	// Boot is the boot ID.
+	Boot string `json:"boot"`
+	// Through is the sequence number up to which all events are stored or skipped.
+	Through uint64 `json:"through"`
+	// Updated is the time at which the watermark last changed.
 	Updated time.Time `json:"updated"`
 }
 
-// Part is what a member holds of a span.
+// Part holds the events that a member stores of a sequence number range.
 type Part struct {
+	// Events is the list of stored events, in sequence order.
 	Events []fleet.Event `json:"events"`
-	// Through is the last sequence number that was looked for.
+	// Through is the last sequence number that the response covers.
 	Through uint64 `json:"through"`
 }
 
 const (
-	// PartNumbers bounds the sequence numbers of a part, partBytes its size in JSON.
-	PartNumbers = 200
-	partBytes   = 4 << 20
-	heldPage    = 500
+	// PartNumbers limits the sequence numbers in a Part, and partBytes its JSON size.
+	PartNumbers       = 200
+	partBytes         = 4 << 20
+	watermarkPageSize = 500
 )
 
-// Held lists the boots after one, in the order of their names, at most a page of them.
-func (s *Store) Held(ctx context.Context, after Held) ([]Held, error) {
+// Watermarks returns a page of watermarks after the given boot, ordered by node and boot.
+func (s *Store) Watermarks(ctx context.Context, after BootWatermark) ([]BootWatermark, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("list watermarks: %w", err)
 	}
-	rows, err := s.marks.db.QueryContext(ctx, `SELECT node, boot, through, updated FROM marks WHERE (node, boot) > ($1, $2) ORDER BY node, boot LIMIT $3`, string(after.Node), after.Boot, heldPage)
+	rows, err := s.marks.db.QueryContext(ctx, `SELECT node, boot, through, updated FROM marks WHERE (node, boot) > ($1, $2) ORDER BY node, boot LIMIT $3`, string(after.Node), after.Boot, watermarkPageSize)
 	if err != nil {
-		return nil, fmt.Errorf("list watermarks: %w", s.engine.fail(err))
+		return nil, fmt.Errorf("list watermarks: %w", s.engine.wrapErr(err))
 	}
 	defer func() { _ = rows.Close() }()
-	page := []Held{}
+	page := []BootWatermark{}
 	for rows.Next() {
-		var h Held
+		var h BootWatermark
 		var updated int64
 		if err := rows.Scan(&h.Node, &h.Boot, &h.Through, &updated); err != nil {
-			return nil, fmt.Errorf("list watermarks: %w", s.engine.fail(err))
+			return nil, fmt.Errorf("list watermarks: %w", s.engine.wrapErr(err))
 		}
 		h.Updated = time.Unix(0, updated).UTC()
 		page = append(page, h)
@@ -56,10 +60,10 @@ func (s *Store) Held(ctx context.Context, after Held) ([]Held, error) {
 	return page, rows.Err()
 }
 
-// Part returns the events of a span that are here, of at most PartNumbers numbers from its beginning.
+// Part returns the stored events among the first PartNumbers sequence numbers of span.
 func (s *Store) Part(ctx context.Context, span Span) (Part, error) {
 	if span.From < 1 || span.To < span.From || fleet.ValidateID("node_id", span.Node) != nil || fleet.ValidateID("boot", span.Boot) != nil {
-		return Part{}, fleet.Invalid("from", "%d to %d is not a range of sequence numbers of a boot", span.From, span.To)
+		return Part{}, fleet.Invalid("from", "%d to %d is not a valid sequence number range", span.From, span.To)
 	}
 	if err := s.engine.ready(ctx); err != nil {
 		return Part{}, fmt.Errorf("read events: %w", err)
@@ -97,13 +101,13 @@ func (s *Store) Part(ctx context.Context, span Span) (Part, error) {
 	return part, nil
 }
 
-// has counts the events of a span that are here.
-func (s *Store) has(ctx context.Context, span Span) (n uint64, err error) {
+// countStored returns the number of stored events in span.
+func (s *Store) countStored(ctx context.Context, span Span) (n uint64, err error) {
 	err = s.each(ctx, span, "id", func(*sql.Rows) error { n++; return nil })
 	return n, err
 }
 
-// each reads a column of the events of a span, which is a part at most.
+// each calls fn with a column of each stored event in span, which must not exceed PartNumbers.
 func (s *Store) each(ctx context.Context, span Span, column string, fn func(*sql.Rows) error) error {
 	var w clauses
 	ids := make([]string, 0, span.To-span.From+1)
@@ -127,37 +131,36 @@ func (s *Store) each(ctx context.Context, span Span, column string, fn func(*sql
 			return rows.Err()
 		}()
 		if err != nil {
-			return fmt.Errorf("read events of %s: %w", sh.name, s.engine.fail(err))
+			return fmt.Errorf("read events of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
 	}
 	return nil
 }
 
-// note remembers the numbers of a span that are neither stored nor skipped as missing. The watermark stays: what others
-// hold does not count as held here.
-func (s *Store) note(ctx context.Context, span Span) error {
+// recordMissing records the uncovered sequence numbers of span as missing. It does not advance the watermark.
+func (s *Store) recordMissing(ctx context.Context, span Span) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	tx, err := s.marks.db.BeginTx(ctx, nil)
 	if err != nil {
-		return fmt.Errorf("note missing events: %w", err)
+		return fmt.Errorf("record missing events: %w", err)
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	mk, err := readMark(ctx, tx, bootKey{span.Node, span.Boot})
 	if err == nil {
-		err = noteMissing(ctx, tx, mk, span)
+		err = insertMissing(ctx, tx, mk, span)
 	}
 	if err == nil {
 		err = tx.Commit()
 	}
 	if err != nil {
-		return fmt.Errorf("note missing events: %w", err)
+		return fmt.Errorf("record missing events: %w", err)
 	}
 	return nil
 }
 
-// noteMissing remembers what mk does not cover of a span.
-func noteMissing(ctx context.Context, tx *sql.Tx, mk mark, span Span) error {
+// insertMissing records the parts of span that mk does not cover.
+func insertMissing(ctx context.Context, tx *sql.Tx, mk mark, span Span) error {
 	from := max(span.From, mk.through+1)
 	for _, r := range append(mk.ahead, seqRange{span.To + 1, span.To + 1}) {
 		if from > span.To {
@@ -175,7 +178,7 @@ func noteMissing(ctx context.Context, tx *sql.Tx, mk mark, span Span) error {
 	return nil
 }
 
-// gaps lists what is remembered as missing, and how many sequence numbers that is in all.
+// gaps returns up to limit missing ranges, and the total number of missing sequence numbers.
 func (s *Store) gaps(ctx context.Context, limit int) (gaps []Span, total uint64, err error) {
 	if err := s.marks.db.QueryRowContext(ctx, `SELECT coalesce(sum(last - first + 1), 0) FROM missing`).Scan(&total); err != nil {
 		return nil, 0, fmt.Errorf("count missing events: %w", err)
@@ -195,15 +198,15 @@ func (s *Store) gaps(ctx context.Context, limit int) (gaps []Span, total uint64,
 	return gaps, total, rows.Err()
 }
 
-// closeGap forgets the part with which a gap begins.
+// closeGap removes part from the start of a missing range.
 func (s *Store) closeGap(ctx context.Context, part Span) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	tx, err := s.marks.db.BeginTx(ctx, nil)
 	if err != nil {
-		return fmt.Errorf("forget a gap: %w", err)
+		return fmt.Errorf("close gap: %w", err)
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	var last int64
 	err = tx.QueryRowContext(ctx, `DELETE FROM missing WHERE node = $1 AND boot = $2 AND first = $3 RETURNING last`, string(part.Node), part.Boot, int64(part.From)).Scan(&last)
 	if err == nil && uint64(last) > part.To {
@@ -214,7 +217,7 @@ func (s *Store) closeGap(ctx context.Context, part Span) error {
 		err = tx.Commit()
 	}
 	if err != nil {
-		return fmt.Errorf("forget a gap: %w", err)
+		return fmt.Errorf("close gap: %w", err)
 	}
 	return nil
 }

@@ -23,62 +23,64 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Postgres is where a PostgreSQL is.
+// Postgres configures a shared PostgreSQL store.
 type Postgres struct {
-	// DSN is a connection string; it holds a password and is never logged.
+	// DSN is the connection string. It contains a password and is never logged.
 	DSN string
 }
 
 const (
-	// connectTimeout bounds one attempt to connect, retryAfter how often that is tried while it fails.
+	// connectTimeout limits a connection attempt. retryAfter is the minimum time between failed attempts.
 	connectTimeout = 5 * time.Second
 	retryAfter     = time.Second
-	// partitionPrefix is before the day in the name of a partition.
+	// partitionPrefix precedes the day in a partition name.
 	partitionPrefix = "events_"
-	// The keys of the locks with which members keep out of each other's way; they are arbitrary.
+	// Advisory locks that coordinate the members. The keys are arbitrary.
 	lockSchema = "SELECT pg_advisory_xact_lock(7236001)"
 	lockMarks  = "SELECT pg_advisory_xact_lock(7236002)"
-	// lockAttacks comes after the events are inserted, so that who has it waits for nobody.
+	// lockAttacks is taken after the events are inserted, so that its holder never waits for another transaction.
 	lockAttacks = "SELECT pg_advisory_xact_lock(7236003 + 256 * $1::int)"
 )
 
-// postgres is the engine that all members share: one table with a partition for each UTC day of event time.
+// postgres is the engine shared by all members. Its events table has a partition per UTC day of event time.
 type postgres struct {
 	db *sql.DB
-	// at says where it is, without the password.
-	at  string
-	log *slog.Logger
-	// opened is called when the tables are there.
+	// addr is the server and database, without credentials.
+	addr string
+	log  *slog.Logger
+	// opened is called after the migrations.
 	opened func(ctx context.Context) error
 
-	// opening serialises the first use; mu guards the rest.
-	opening chan struct{}
-	mu      sync.Mutex
-	open    bool
-	failed  error
-	tried   time.Time
-	// partitions are the days known to have one.
+	// opening serializes initialization. mu guards the fields below it.
+	opening     chan struct{}
+	mu          sync.Mutex
+	open        bool
+	failed      error
+	lastAttempt time.Time
+	// partitions caches the days whose partition exists.
 	partitions map[string]bool
 }
 
 func openPostgres(o Postgres, log *slog.Logger) (*postgres, error) {
 	c, err := pgx.ParseConfig(o.DSN)
-	if err != nil || o.DSN == "" { // err quotes what it could not read, which may be the password
-		return nil, fleet.Invalid("postgres", "the connection string cannot be read: give one such as postgres://edgefleet:PASSWORD@db.example.net/edgefleet?sslmode=verify-full, with special characters of the password as %%XX")
+	if err != nil || o.DSN == "" { // err may quote the password
+		return nil, fleet.Invalid("postgres", "invalid connection string: use the form "+
+			"postgres://edgefleet:PASSWORD@db.example.net/edgefleet?sslmode=verify-full, and encode special "+
+			"characters in the password as %%XX")
 	}
 	c.ConnectTimeout = connectTimeout
 	maps.Copy(c.RuntimeParams, map[string]string{
 		"application_name":                    "edgefleet",
-		"synchronous_commit":                  "on", // what is acknowledged is on its disk
+		"synchronous_commit":                  "on", // acknowledged events must be durable
 		"statement_timeout":                   "60000",
 		"lock_timeout":                        "10000",
 		"idle_in_transaction_session_timeout": "60000",
 	})
-	if c.TLSConfig == nil && !local(c.Host) {
+	if c.TLSConfig == nil && !isLocal(c.Host) {
 		log.Warn("the connection to the event store's PostgreSQL is not encrypted: set sslmode=verify-full in its connection string", "host", c.Host)
 	}
 	e := &postgres{
-		db: stdlib.OpenDB(*c), at: net.JoinHostPort(c.Host, strconv.Itoa(int(c.Port))) + "/" + c.Database, log: log,
+		db: stdlib.OpenDB(*c), addr: net.JoinHostPort(c.Host, strconv.Itoa(int(c.Port))) + "/" + c.Database, log: log,
 		opening: make(chan struct{}, 1), partitions: map[string]bool{},
 	}
 	e.db.SetMaxOpenConns(8)
@@ -87,13 +89,13 @@ func openPostgres(o Postgres, log *slog.Logger) (*postgres, error) {
 	return e, nil
 }
 
-// local reports whether a host is this machine: an address of it, or the directory of a socket.
-func local(host string) bool {
+// isLocal reports whether host is a loopback address or a socket directory.
+func isLocal(host string) bool {
 	ip := net.ParseIP(host)
 	return strings.HasPrefix(host, "/") || host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// ready makes or upgrades the tables, once. While that fails it is tried again every now and then.
+// ready migrates the schema once. After a failure it retries at most every retryAfter.
 func (e *postgres) ready(ctx context.Context) error {
 	if open, _ := e.state(); open {
 		return nil
@@ -114,25 +116,25 @@ func (e *postgres) ready(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	err = e.fail(err)
+	err = e.wrapErr(err)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.open, e.failed, e.tried = err == nil, err, time.Now()
+	e.open, e.failed, e.lastAttempt = err == nil, err, time.Now()
 	return err
 }
 
-// state is whether the tables are there, and the error of an attempt that was made just now.
+// state reports whether initialization succeeded, or the error of a recent attempt.
 func (e *postgres) state() (open bool, failed error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.open && time.Since(e.tried) < retryAfter {
+	if !e.open && time.Since(e.lastAttempt) < retryAfter {
 		return false, e.failed
 	}
 	return e.open, nil
 }
 
-// manyRows sends many rows with one statement, as each takes a way to the server and back.
-var manyRows = dialect{
+// postgresDialect inserts all rows with one statement to save round trips.
+var postgresDialect = dialect{
 	among: "= ANY(ARRAY(SELECT json_array_elements_text(?::json)))",
 	insert: func(ctx context.Context, tx *sql.Tx, head, tail string, rows [][]any) error {
 		if len(rows) == 0 {
@@ -144,8 +146,8 @@ var manyRows = dialect{
 	},
 }
 
-// unnest is a table of rows, which have texts, numbers and bytes: an array for each column. So a statement is the same for
-// any number of rows, and planned once.
+// unnest passes rows as one array per column. The statement is then the same for any number of rows and is planned
+// once.
 func unnest(rows [][]any) (from string, args []any) {
 	arrays := make([]string, len(rows[0]))
 	for c, first := range rows[0] {
@@ -158,7 +160,7 @@ func unnest(rows [][]any) (from string, args []any) {
 		case []byte:
 			kind, args = "bytea", append(args, column[[]byte](rows, c))
 		default:
-			panic(fmt.Sprintf("a column of %T", first))
+			panic(fmt.Sprintf("unsupported column type %T", first))
 		}
 		arrays[c] = fmt.Sprintf("$%d::%s[]", c+1, kind)
 	}
@@ -168,23 +170,23 @@ func unnest(rows [][]any) (from string, args []any) {
 func column[T any](rows [][]any, c int) []T {
 	all := make([]T, len(rows))
 	for i, r := range rows {
-		all[i] = r[c].(T) //nolint:forcetypeassert // a column has one type
+		all[i] = r[c].(T) //nolint:forcetypeassert // all values of a column have the same type
 	}
 	return all
 }
 
-func (e *postgres) dialect() dialect { return manyRows }
+func (e *postgres) dialect() dialect { return postgresDialect }
 
-// lane is how many rows at least are worth a connection of their own, lanes how many of those one tenant's use. Tenants are in stripes,
-// each with its own lock of attacks and ledger: under one lock, transactions wait for each other.
+// A batch is split into about lanes concurrent transactions of at least minLaneRows rows. Tenants are hashed into
+// stripes, each with its own attack and ledger lock, to reduce contention.
 const (
-	lane    = 100
-	lanes   = 2
-	stripes = 3
+	minLaneRows = 100
+	lanes       = 2
+	stripes     = 3
 )
 
-// put stores events in a few transactions at once: each is a process of the server, and waits for its disk and for this one.
-// Members that store the same events at the same time do it in the same order.
+// put stores events in concurrent transactions, which overlaps their disk and network waits. Rows are sorted, so that
+// members storing the same events lock them in the same order.
 func (e *postgres) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Event, err error) {
 	rows, err := rowsOf(evs)
 	if err != nil {
@@ -193,14 +195,14 @@ func (e *postgres) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Ev
 	slices.SortStableFunc(rows, func(a, b row) int { return strings.Compare(a.texts[0], b.texts[0]) })
 	rows = slices.CompactFunc(rows, func(a, b row) bool { return a.texts[0] == b.texts[0] && a.time == b.time })
 	for _, r := range rows {
-		if err := e.partition(ctx, r.ev.Time); err != nil {
+		if err := e.ensurePartition(ctx, r.ev.Time); err != nil {
 			return nil, err
 		}
 	}
 	var (
 		g    errgroup.Group
 		mu   sync.Mutex
-		size = max(lane, (len(rows)+lanes-1)/lanes)
+		size = max(minLaneRows, (len(rows)+lanes-1)/lanes)
 	)
 	var striped [stripes][]row
 	for _, r := range rows {
@@ -208,9 +210,9 @@ func (e *postgres) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Ev
 		striped[i] = append(striped[i], r)
 	}
 	for stripe, rows := range striped {
-		for some := range slices.Chunk(rows, size) {
+		for chunk := range slices.Chunk(rows, size) {
 			g.Go(func() error {
-				added, err := e.store(ctx, stripe, some)
+				added, err := e.store(ctx, stripe, chunk)
 				mu.Lock()
 				defer mu.Unlock()
 				fresh = append(fresh, added...)
@@ -222,33 +224,33 @@ func (e *postgres) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Ev
 	return fresh, err
 }
 
-// store is one transaction.
+// store writes rows in a single transaction.
 func (e *postgres) store(ctx context.Context, stripe int, rows []row) ([]fleet.Event, error) {
 	tx, err := e.db.BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	fresh, err := insertRows(ctx, tx, rows)
 	if err == nil && len(fresh) > 0 {
 		if _, err = tx.ExecContext(ctx, lockAttacks, stripe); err == nil {
-			err = fold(ctx, tx, manyRows, fresh)
+			err = updateAttacks(ctx, tx, postgresDialect, fresh)
 		}
 		if err == nil {
-			err = enter(ctx, tx, manyRows, fresh)
+			err = updateLedger(ctx, tx, postgresDialect, fresh)
 		}
 	}
 	if err == nil {
 		err = tx.Commit()
 	}
 	if err != nil {
-		e.forget(err)
+		e.invalidatePartitions(err)
 		return nil, err
 	}
 	return fresh, nil
 }
 
-// insertRows adds rows and returns the events that were not there.
+// insertRows inserts rows and returns the new events.
 func insertRows(ctx context.Context, tx *sql.Tx, rows []row) (fresh []fleet.Event, err error) {
 	cells := make([][]any, len(rows))
 	for i, r := range rows {
@@ -276,8 +278,8 @@ func insertRows(ctx context.Context, tx *sql.Tx, rows []row) (fresh []fleet.Even
 	return fresh, got.Err()
 }
 
-// partition makes the partition of the day of at, unless it is known to be there.
-func (e *postgres) partition(ctx context.Context, at time.Time) error {
+// ensurePartition creates the partition for the day of at, unless it is cached.
+func (e *postgres) ensurePartition(ctx context.Context, at time.Time) error {
 	name := dayOf(at)
 	e.mu.Lock()
 	known := e.partitions[name]
@@ -286,10 +288,10 @@ func (e *postgres) partition(ctx context.Context, at time.Time) error {
 		return nil
 	}
 	from := at.UTC().Truncate(24 * time.Hour)
-	err := e.locked(ctx, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s%s PARTITION OF events FOR VALUES FROM (%d) TO (%d)",
+	err := e.execDDL(ctx, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s%s PARTITION OF events FOR VALUES FROM (%d) TO (%d)",
 		partitionPrefix, strings.ReplaceAll(name, "-", ""), from.UnixNano(), from.Add(24*time.Hour).UnixNano()))
 	if err != nil {
-		return fmt.Errorf("make the partition of %s: %w", name, err)
+		return fmt.Errorf("create partition for %s: %w", name, err)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -297,8 +299,8 @@ func (e *postgres) partition(ctx context.Context, at time.Time) error {
 	return nil
 }
 
-// forget looks at the partitions anew after an error that a missing one causes: somebody dropped it.
-func (e *postgres) forget(err error) {
+// invalidatePartitions clears the partition cache if err indicates that a partition was dropped.
+func (e *postgres) invalidatePartitions(err error) {
 	const noPartition = "23514"
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) && pg.Code == noPartition {
@@ -308,13 +310,13 @@ func (e *postgres) forget(err error) {
 	}
 }
 
-// locked runs statements that change tables, one member at a time.
-func (e *postgres) locked(ctx context.Context, statements ...string) error {
+// execDDL runs statements under the schema lock.
+func (e *postgres) execDDL(ctx context.Context, statements ...string) error {
 	tx, err := e.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	for _, s := range append([]string{lockSchema}, statements...) {
 		if _, err := tx.ExecContext(ctx, s); err != nil {
 			return err
@@ -323,7 +325,7 @@ func (e *postgres) locked(ctx context.Context, statements ...string) error {
 	return tx.Commit()
 }
 
-func (e *postgres) change(ctx context.Context, _ string, fn func(*sql.Tx) error) error {
+func (e *postgres) update(ctx context.Context, _ string, fn func(*sql.Tx) error) error {
 	return inTx(ctx, e.db, fn)
 }
 
@@ -331,7 +333,7 @@ func (e *postgres) shards(string, string) (list []shard, release func()) {
 	return []shard{{allDays, e.db}}, func() {}
 }
 
-// prune drops partitions.
+// prune drops the partitions and rows of the days before oldest.
 func (e *postgres) prune(ctx context.Context, oldest string) error {
 	rows, err := e.db.QueryContext(ctx, `SELECT c.relname FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid WHERE i.inhparent = 'events'::regclass`)
 	if err != nil {
@@ -353,7 +355,7 @@ func (e *postgres) prune(ctx context.Context, oldest string) error {
 		return err
 	}
 	for _, name := range names {
-		if err := e.locked(ctx, "DROP TABLE IF EXISTS "+name); err != nil {
+		if err := e.execDDL(ctx, "DROP TABLE IF EXISTS "+name); err != nil {
 			return fmt.Errorf("drop partition %s: %w", name, err)
 		}
 	}
@@ -368,8 +370,8 @@ func (e *postgres) prune(ctx context.Context, oldest string) error {
 	return nil
 }
 
-// fail tells apart that PostgreSQL is away, or refuses members, from what is wrong with a statement.
-func (e *postgres) fail(err error) error {
+// wrapErr maps connection, authorization and resource errors to ErrUnavailable, and returns statement errors unchanged.
+func (e *postgres) wrapErr(err error) error {
 	var pg *pgconn.PgError
 	var known *fleet.Error
 	switch {
@@ -378,7 +380,7 @@ func (e *postgres) fail(err error) error {
 	case errors.As(err, &pg) && !slices.Contains([]string{"08", "25", "28", "3D", "40", "42", "53", "55", "57", "58"}, pg.Code[:min(2, len(pg.Code))]):
 		return err
 	}
-	return fleet.NewError(fleet.ErrUnavailable, "", "the event store, PostgreSQL at %s, cannot be used: %v; nothing is acknowledged, and nodes keep their events until it can", e.at, err)
+	return fleet.NewError(fleet.ErrUnavailable, "", "the event store (PostgreSQL at %s) is unavailable: %v; nodes keep their events until it recovers", e.addr, err)
 }
 
 func (e *postgres) close() error { return e.db.Close() }

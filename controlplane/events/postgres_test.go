@@ -20,18 +20,18 @@ func inPostgres(dsn string) func(*events.Options) {
 	return func(o *events.Options) { o.Dir, o.Postgres = "", &events.Postgres{DSN: dsn} }
 }
 
-// One server for all: they follow each other.
+// The subtests share one server and run sequentially.
 func TestPostgres(t *testing.T) {
 	p := storetest.StartPostgres(t)
 	storetest.Run(t, func(t *testing.T, dir string) storetest.Store { return openStore(t, "", inPostgres(p.DSN(t, dir))) })
 	for name, test := range map[string]func(*testing.T, *storetest.Postgres){
-		"members that share it store each event once and tail all":        testShared,
-		"partitions past retention are dropped":                           testPartitions,
-		"a tenant may keep its events for less":                           testExpiry,
-		"the ledger begins with the first event":                          testMoved,
-		"that it is away is said without its password, and it comes back": testAway,
-		"tables of a newer version and strings that are none are refused": testRefused,
-		"a crash loses nothing on the way from a spool":                   testSpoolToPostgres,
+		"shared store deduplicates":            testShared,
+		"drops expired partitions":             testPartitions,
+		"tenant retention":                     testExpiry,
+		"ledger starts at first event":         testMigratedLedger,
+		"outage and recovery":                  testOutage,
+		"rejects newer schema and invalid DSN": testRejected,
+		"crash loses no spooled events":        testSpoolToPostgres,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, p) })
 	}
@@ -55,7 +55,7 @@ func testShared(t *testing.T, p *storetest.Postgres) {
 				var evs []fleet.Event
 				for n := range size {
 					seq := uint64(b*size + n + 1)
-					if i%2 == 1 { // members get events in different orders
+					if i%2 == 1 { // members receive events in different orders
 						seq = uint64(b*size + size - n)
 					}
 					evs = append(evs, storetest.Event("n1", "b1", seq, "acme", time.Duration(seq%3)*24*time.Hour))
@@ -68,7 +68,7 @@ func testShared(t *testing.T, p *storetest.Postgres) {
 	}
 	wg.Wait()
 	for i, s := range stores {
-		n, err := s.Through(t.Context(), "n1", "b1")
+		n, err := s.Watermark(t.Context(), "n1", "b1")
 		if err != nil || n != batches*size {
 			t.Errorf("store %d: watermark %d, %v", i, n, err)
 		}
@@ -110,13 +110,13 @@ func testPartitions(t *testing.T, p *storetest.Postgres) {
 	if n := count(t, dsn, "SELECT count(*) FROM pg_inherits WHERE inhparent = 'events'::regclass"); n != 1 {
 		t.Errorf("%d partitions", n)
 	}
-	if n, err := s.Through(t.Context(), "n1", "b1"); err != nil || n != 3 {
+	if n, err := s.Watermark(t.Context(), "n1", "b1"); err != nil || n != 3 {
 		t.Errorf("watermark %d, %v", n, err)
 	}
 }
 
-// A node goes on with its boot and its running account when members move to PostgreSQL.
-func testMoved(t *testing.T, p *storetest.Postgres) {
+// A node keeps its boot and running count when the members migrate to PostgreSQL.
+func testMigratedLedger(t *testing.T, p *storetest.Postgres) {
 	s := openStore(t, "", inPostgres(p.DSN(t, "moved")))
 	ev := storetest.Event("n1", "b1", 900, "acme", 0)
 	ev.DetectedTotal = 1200
@@ -124,15 +124,17 @@ func testMoved(t *testing.T, p *storetest.Postgres) {
 	if _, err := s.Miss(t.Context(), events.Span{Node: "n1", Boot: "b1", From: 1, To: 899}); err != nil {
 		t.Fatal(err)
 	}
-	balances(t, s, 1)
+	awaitBalanced(t, s, 1)
 }
 
-func testExpiry(t *testing.T, p *storetest.Postgres) { expires(t, inPostgres(p.DSN(t, "expiry"))) }
+func testExpiry(t *testing.T, p *storetest.Postgres) {
+	checkTenantRetention(t, inPostgres(p.DSN(t, "expiry")))
+}
 
-func testAway(t *testing.T, p *storetest.Postgres) {
+func testOutage(t *testing.T, p *storetest.Postgres) {
 	dsn := p.DSN(t, "away")
 	p.Kill()
-	s := openStore(t, "", inPostgres(dsn)) // a member starts without it
+	s := openStore(t, "", inPostgres(dsn)) // opens while the server is down
 	ev := storetest.Event("n1", "b1", 1, "acme", 0)
 	err := s.Put(t.Context(), []fleet.Event{ev})
 	if !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "nodes keep their events") || strings.Contains(err.Error(), "p@ss") || strings.Contains(err.Error(), "p%40ss") {
@@ -142,22 +144,22 @@ func testAway(t *testing.T, p *storetest.Postgres) {
 		t.Errorf("query: %v", err)
 	}
 	p.Start(t)
-	eventually(t, "the store takes events", func() bool { return s.Put(t.Context(), []fleet.Event{ev}) == nil })
+	eventually(t, "writes succeed", func() bool { return s.Put(t.Context(), []fleet.Event{ev}) == nil })
 	p.Kill()
 	if err := s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 2, "acme", 0)}); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("killed while open: %v", err)
 	}
 	p.Start(t)
-	eventually(t, "the store takes events again", func() bool {
+	eventually(t, "writes succeed again", func() bool {
 		return s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 2, "acme", 0)}) == nil
 	})
 	got, err := s.Get(t.Context(), "acme", ev.ID)
 	if diff := cmp.Diff(ev, got); err != nil || diff != "" {
-		t.Errorf("what was stored before the crash: %v %s", err, diff)
+		t.Errorf("event stored before the crash: %v %s", err, diff)
 	}
 }
 
-func testRefused(t *testing.T, p *storetest.Postgres) {
+func testRejected(t *testing.T, p *storetest.Postgres) {
 	dsn := p.DSN(t, "newer")
 	put(t, openStore(t, "", inPostgres(dsn)), storetest.Event("n1", "b1", 1, "acme", 0))
 	if n := count(t, dsn, "WITH more AS (INSERT INTO edgefleet_schema (version) VALUES (99) RETURNING version) SELECT version FROM more"); n != 99 {
@@ -182,7 +184,7 @@ func testSpoolToPostgres(t *testing.T, p *storetest.Postgres) {
 	for range 500 {
 		s.Append(recent("", "", 0))
 	}
-	// One of three members is enough: the store stands for all.
+	// With a shared store, one member's acknowledgment suffices.
 	eventually(t, "the store has committed all", func() bool { return ledger(s).Stored == 500 })
 	p.Kill()
 	for range 500 {
@@ -192,7 +194,7 @@ func testSpoolToPostgres(t *testing.T, p *storetest.Postgres) {
 	m2 := startMember(t, n, "m2", 3, "", inPostgres(dsn))
 	p.Start(t)
 	eventually(t, "the rest is stored", func() bool { return ledger(s).Stored == 1000 })
-	balances(t, m2.store, 1000)
+	awaitBalanced(t, m2.store, 1000)
 	if got := count(t, dsn, "SELECT count(*) FROM events"); got != 1000 {
 		t.Errorf("%d events", got)
 	}

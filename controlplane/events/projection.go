@@ -13,55 +13,55 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// ProjectionOptions configure a Projection; all fields but the last two are required.
+// ProjectionOptions configures a Projection. All fields except Telemetry are required.
 type ProjectionOptions struct {
 	Store *Store
-	// Member is this member; its durable consumer is named after it.
+	// Member is this member's ID, which names its durable consumer.
 	Member fleet.MemberID
-	// Voters is the number of voters in the cluster now; while it is below 1, nothing is acknowledged.
+	// Voters returns the current number of voters. Nothing is acknowledged while it is below 1.
 	Voters    func() int
 	JetStream jetstream.JetStream
-	// Publish sends an acknowledgement by plain NATS; one that is lost comes again when the node sends again.
+	// Publish sends an acknowledgment over core NATS. A lost acknowledgment is repeated when the node resends.
 	Publish func(subject string, data []byte) error
-	// Telemetry receives metrics and logs; none if nil.
+	// Telemetry receives metrics and logs. It may be nil.
 	Telemetry *observability.Telemetry
 }
 
 const (
-	// MaxBatch bounds one transaction, in events.
+	// MaxBatch is the maximum number of events per batch.
 	MaxBatch = 1000
-	// maxFetched bounds what one fetch has on its way, in bytes.
+	// maxFetched limits the bytes in flight per fetch.
 	maxFetched = 8 << 20
-	// gatherFor is how long a batch waits for more after a message: a large one costs each event a third of a small one.
-	gatherFor = 50 * time.Millisecond
-	// fetchWait is how long one fetch stays open.
+	// batchDelay is how long a batch waits for more messages. Large batches cost about a third as much per event.
+	batchDelay = 50 * time.Millisecond
+	// fetchWait is the expiry of a pull request.
 	fetchWait = 2 * time.Second
-	// ackWait is when JetStream delivers again what was not stored: as long a member that was killed waits for what it had.
+	// ackWait is the JetStream redelivery timeout. It also delays a restarted member's unacknowledged messages.
 	ackWait = 10 * time.Second
-	// maxPending is how many messages may be delivered and not stored.
+	// maxPending limits the delivered but unacknowledged messages.
 	maxPending = 4 * MaxBatch
-	// checkEvery is how often the stream is looked at while nothing goes wrong.
-	checkEvery = 15 * time.Second
-	// requestTimeout bounds one request to JetStream's API.
+	// checkInterval is how often a healthy stream's configuration is checked.
+	checkInterval = 15 * time.Second
+	// requestTimeout limits a JetStream API request.
 	requestTimeout = 2 * time.Second
-	// minPause and maxPause bound the wait after a failure.
-	minPause = 250 * time.Millisecond
-	maxPause = 10 * time.Second
+	// minBackoff and maxBackoff limit the delay after a failure.
+	minBackoff = 250 * time.Millisecond
+	maxBackoff = 10 * time.Second
 )
 
-// Projection moves events from the stream to the store, and acknowledges them to their nodes.
+// Projection moves events from the stream to the store and acknowledges them to their nodes.
 type Projection struct {
 	o   ProjectionOptions
 	met instruments
 }
 
-// NewProjection returns a Projection; Run starts it.
+// NewProjection returns a Projection. Call Run to start it.
 func NewProjection(o ProjectionOptions) (*Projection, error) {
 	if o.Telemetry == nil {
 		o.Telemetry = observability.Discard()
 	}
 	if o.Store == nil || o.Voters == nil || o.JetStream == nil || o.Publish == nil {
-		return nil, fleet.Invalid("projection", "store, voters, jetstream and publish are all needed")
+		return nil, fleet.Invalid("projection", "store, voters, jetstream and publish are required")
 	}
 	if err := fleet.ValidateID("member", o.Member); err != nil {
 		return nil, err
@@ -69,34 +69,34 @@ func NewProjection(o ProjectionOptions) (*Projection, error) {
 	return &Projection{o: o, met: newInstruments(o.Telemetry)}, nil
 }
 
-// Run projects until ctx ends. It makes the stream and its consumer whenever they are missing, at the start or later.
+// Run consumes events until ctx is done. It recreates the stream and the consumer whenever they are missing.
 func (p *Projection) Run(ctx context.Context) error {
 	log := p.o.Telemetry.Logger
-	pause, failing := minPause, false
+	backoff, failing := minBackoff, false
 	for ctx.Err() == nil {
 		cons, err := p.consumer(ctx)
-		p.o.Store.audit(ctx)
+		p.o.Store.checkLedger(ctx)
 		if err == nil {
 			if failing {
-				log.InfoContext(ctx, "the stream of events is back")
+				log.InfoContext(ctx, "event stream recovered")
 			}
-			pause, failing = minPause, false
+			backoff, failing = minBackoff, false
 			err = p.consume(ctx, cons)
 		}
 		if ctx.Err() != nil {
 			break
 		}
 		if !failing {
-			log.WarnContext(ctx, "the stream of events is away: nodes keep their events", "err", err)
+			log.WarnContext(ctx, "event stream unavailable, nodes are spooling events", "err", err)
 		}
 		failing = true
-		rest(ctx, pause)
-		pause = min(2*pause, maxPause)
+		sleep(ctx, backoff)
+		backoff = min(2*backoff, maxBackoff)
 	}
 	return nil
 }
 
-func rest(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -105,7 +105,7 @@ func rest(ctx context.Context, d time.Duration) {
 	}
 }
 
-// consumer returns this member's durable consumer, made anew if it or the stream is missing.
+// consumer returns this member's durable consumer, creating it and the stream if needed.
 func (p *Projection) consumer(ctx context.Context) (jetstream.Consumer, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -120,20 +120,20 @@ func (p *Projection) consumer(ctx context.Context) (jetstream.Consumer, error) {
 		MaxAckPending: maxPending,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("ensure consumer of events: %w", err)
+		return nil, fmt.Errorf("ensure event consumer: %w", err)
 	}
 	return cons, nil
 }
 
-// consume stores messages until something fails. It has one subscription all the time: under load the end of a single fetch overtakes its
-// last messages, which then come only after ackWait, and hold their nodes' watermarks up.
+// consume stores messages until an error occurs. It uses one continuous subscription: under load, the end of a single
+// fetch can overtake its last messages, which then wait for ackWait and stall the watermarks.
 func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error {
 	flow, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	came := make(chan jetstream.Msg, MaxBatch/10)
+	incoming := make(chan jetstream.Msg, MaxBatch/10)
 	sub, err := cons.Consume(func(m jetstream.Msg) {
 		select {
-		case came <- m:
+		case incoming <- m:
 		case <-flow.Done():
 		}
 	}, jetstream.PullMaxMessagesWithBytesLimit(2*MaxBatch, maxFetched), jetstream.PullExpiry(fetchWait), jetstream.PullHeartbeat(fetchWait/2),
@@ -142,24 +142,24 @@ func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error
 		return fmt.Errorf("fetch events: %w", err)
 	}
 	defer sub.Stop()
-	check := time.NewTicker(checkEvery)
+	check := time.NewTicker(checkInterval)
 	defer check.Stop()
 	for {
 		select {
-		case m := <-came:
-			p.project(ctx, gather(m, came))
+		case m := <-incoming:
+			p.project(ctx, gather(m, incoming))
 		case <-check.C:
-			_, _ = p.consumer(ctx) // for more replicas; of a stream that is gone the subscription tells
-			p.o.Store.audit(ctx)
+			_, _ = p.consumer(ctx) // adds replicas; the subscription reports a deleted stream
+			p.o.Store.checkLedger(ctx)
 		case <-flow.Done():
 			return fmt.Errorf("fetch events: %w", context.Cause(flow))
 		}
 	}
 }
 
-// gather takes what arrives together with first.
+// gather collects a batch that starts with first.
 func gather(first jetstream.Msg, from <-chan jetstream.Msg) []jetstream.Msg {
-	msgs, idle := []jetstream.Msg{first}, time.After(gatherFor)
+	msgs, idle := []jetstream.Msg{first}, time.After(batchDelay)
 	for len(msgs) < MaxBatch {
 		select {
 		case m := <-from:
@@ -171,11 +171,10 @@ func gather(first jetstream.Msg, from <-chan jetstream.Msg) []jetstream.Msg {
 	return msgs
 }
 
-// project stores one batch, however long the disk takes to let it, and acknowledges it: first to JetStream, then to the
-// nodes.
+// project stores a batch, retrying until it succeeds, and then acknowledges it to JetStream and to the nodes.
 func (p *Projection) project(ctx context.Context, msgs []jetstream.Msg) {
-	b := p.read(ctx, msgs)
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	b := p.decodeBatch(ctx, msgs)
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		err := p.store(ctx, b)
 		if err == nil {
 			break
@@ -183,59 +182,59 @@ func (p *Projection) project(ctx context.Context, msgs []jetstream.Msg) {
 		if ctx.Err() != nil {
 			return
 		}
-		p.o.Telemetry.Logger.ErrorContext(ctx, "cannot store events: nodes keep them", "events", len(b.events), "err", err)
-		rest(ctx, pause)
+		p.o.Telemetry.Logger.ErrorContext(ctx, "failed to store events, retrying", "events", len(b.events), "err", err)
+		sleep(ctx, backoff)
 	}
 	for _, m := range b.stored {
-		_ = m.Ack() // if it is lost, JetStream delivers again and the store recognises it
+		_ = m.Ack() // if lost, JetStream redelivers and the store deduplicates
 	}
 	for _, m := range b.rejected {
 		_ = m.Term()
 	}
 	for _, k := range b.order {
 		if err := p.acknowledge(ctx, k); err != nil && ctx.Err() == nil {
-			p.o.Telemetry.Logger.WarnContext(ctx, "cannot acknowledge events", "node", k.node, "err", err)
+			p.o.Telemetry.Logger.WarnContext(ctx, "failed to acknowledge events", "node", k.node, "err", err)
 		}
 	}
 }
 
-// batch is what a group of messages asks for.
+// batch is a decoded group of messages.
 type batch struct {
 	events           []fleet.Event
 	stored, rejected []jetstream.Msg
-	// order lists the boots that are touched, released what their nodes released already.
-	order    []bootKey
-	released map[bootKey]uint64
-	// skipped are the sequence numbers of rejected messages, refused the events of an impossible time.
-	skipped []Span
-	refused []fleet.Event
+	// order lists the affected boots. nodeWatermarks holds the watermark that each node reported.
+	order          []bootKey
+	nodeWatermarks map[bootKey]uint64
+	// skipped holds the sequence numbers of invalid messages, and outOfWindow the events rejected for their time.
+	skipped     []Span
+	outOfWindow []fleet.Event
 }
 
-func (b *batch) touch(k bootKey, released uint64) {
-	if _, ok := b.released[k]; !ok {
+func (b *batch) touch(k bootKey, watermark uint64) {
+	if _, ok := b.nodeWatermarks[k]; !ok {
 		b.order = append(b.order, k)
 	}
-	b.released[k] = max(b.released[k], released)
+	b.nodeWatermarks[k] = max(b.nodeWatermarks[k], watermark)
 }
 
-func (p *Projection) read(ctx context.Context, msgs []jetstream.Msg) batch {
-	b, kept := batch{released: map[bootKey]uint64{}}, p.o.Store.window()
+func (p *Projection) decodeBatch(ctx context.Context, msgs []jetstream.Msg) batch {
+	b, accepted := batch{nodeWatermarks: map[bootKey]uint64{}}, p.o.Store.window()
 	for _, m := range msgs {
 		node := nodeOf(m.Subject())
-		em, why, err := decode(node, m.Data(), kept)
+		em, cause, err := decode(node, m.Data(), accepted)
 		if err == nil {
 			b.events = append(b.events, em.Event)
 			b.stored = append(b.stored, m)
 			b.touch(bootKey{node, em.Event.Boot}, em.Watermark)
 			continue
 		}
-		p.met.rejected(ctx, why)
-		if len(b.rejected) == 0 { // one line a batch: a node may send many
-			p.o.Telemetry.Logger.WarnContext(ctx, "rejected a message on the stream of events", "node", node, "reason", string(why), "err", err)
+		p.met.rejected(ctx, cause)
+		if len(b.rejected) == 0 { // log once per batch, because a node may send many
+			p.o.Telemetry.Logger.WarnContext(ctx, "rejected event message", "node", node, "reason", string(cause), "err", err)
 		}
 		b.rejected = append(b.rejected, m)
-		if why == rejectedTime {
-			b.refused = append(b.refused, em.Event)
+		if cause == rejectedTime {
+			b.outOfWindow = append(b.outOfWindow, em.Event)
 			b.touch(bootKey{node, em.Event.Boot}, 0)
 			continue
 		}
@@ -258,18 +257,18 @@ func (p *Projection) store(ctx context.Context, b batch) error {
 			return err
 		}
 	}
-	if len(b.refused) > 0 {
-		if err := p.o.Store.Refuse(ctx, b.refused...); err != nil {
+	if len(b.outOfWindow) > 0 {
+		if err := p.o.Store.Reject(ctx, b.outOfWindow...); err != nil {
 			return err
 		}
 	}
 	var missed []Span
 	for _, k := range b.order {
-		through, err := p.o.Store.Through(ctx, k.node, k.boot)
+		through, err := p.o.Store.Watermark(ctx, k.node, k.boot)
 		if err != nil {
 			return err
 		}
-		if r := b.released[k]; r > through {
+		if r := b.nodeWatermarks[k]; r > through {
 			missed = append(missed, Span{k.node, k.boot, 1, r})
 		}
 	}
@@ -281,17 +280,17 @@ func (p *Projection) store(ctx context.Context, b batch) error {
 	return err
 }
 
-// acknowledge tells a node how far this member holds a boot, also when the batch brought nothing new: that is how a node
-// that sends again learns of an acknowledgement that it lost.
+// acknowledge sends a boot's watermark to its node, even if the batch had no new events. That is how a resend recovers
+// a lost acknowledgment.
 func (p *Projection) acknowledge(ctx context.Context, k bootKey) error {
 	voters := p.o.Voters()
 	if p.o.Store.Shared() {
-		voters = 1 // it is the majority by itself
+		voters = 1 // a shared store counts as a majority
 	}
 	if voters < 1 {
 		return errors.New("the number of voters is not known yet")
 	}
-	through, err := p.o.Store.Through(ctx, k.node, k.boot)
+	through, err := p.o.Store.Watermark(ctx, k.node, k.boot)
 	if err != nil {
 		return err
 	}

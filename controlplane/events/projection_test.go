@@ -24,7 +24,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// scrape returns the value of a metric without labels, or the sum line given with them.
+// scrape returns the value of a metric series.
 func scrape(t testing.TB, tel *observability.Telemetry, series string) string {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -46,13 +46,13 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline.C:
-			t.Fatalf("not within 40 s: %s", what)
+			t.Fatalf("timed out after 40s waiting until: %s", what)
 		case <-tick.C:
 		}
 	}
 }
 
-// natsServer is an embedded server with JetStream; it can be stopped, wiped and started again on the same port.
+// natsServer is an embedded JetStream server that can be stopped, wiped and restarted on the same port.
 type natsServer struct {
 	dir  string
 	port int
@@ -132,10 +132,10 @@ func startMember(t *testing.T, n *natsServer, id fleet.MemberID, voters int, dir
 	return m
 }
 
-// through is the watermark of boot b1 of a node.
-func (m *member) through(t *testing.T, node fleet.NodeID) uint64 {
+// watermark returns the watermark of a node's boot b1.
+func (m *member) watermark(t *testing.T, node fleet.NodeID) uint64 {
 	t.Helper()
-	n, err := m.store.Through(t.Context(), node, "b1")
+	n, err := m.store.Watermark(t.Context(), node, "b1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,14 +158,14 @@ func (m *member) count(t *testing.T) (n int) {
 	}
 }
 
-// recent is an event of this moment: the projection looks at the real clock.
+// recent returns an event with the current time, because the projection uses the real clock.
 func recent(node fleet.NodeID, boot string, seq uint64) fleet.Event {
 	ev := storetest.Event(node, boot, seq, "acme", 0)
 	ev.Time = time.Now().UTC()
 	return ev
 }
 
-// send publishes as node n1 until JetStream acknowledges: the stream may not exist yet.
+// send publishes as node n1, retrying until the stream exists.
 func send(t *testing.T, js jetstream.JetStream, id string, v any) {
 	t.Helper()
 	data, ok := v.([]byte)
@@ -175,7 +175,7 @@ func send(t *testing.T, js jetstream.JetStream, id string, v any) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "JetStream takes "+id, func() bool {
+	eventually(t, "JetStream accepts "+id, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := js.Publish(ctx, "ev.n1", data, jetstream.WithMsgID(id))
@@ -185,7 +185,7 @@ func send(t *testing.T, js jetstream.JetStream, id string, v any) {
 
 func message(ev fleet.Event) fleet.EventMessage { return fleet.EventMessage{Event: ev} }
 
-func TestProjectionStoresAndAcknowledges2000EventsWithDuplicates(t *testing.T) {
+func TestProjection_DeduplicatesAndAcknowledges(t *testing.T) {
 	n := startNATS(t)
 	nc, js := n.connect(t)
 	acks := make(chan fleet.EventAck, 10_000)
@@ -200,7 +200,7 @@ func TestProjectionStoresAndAcknowledges2000EventsWithDuplicates(t *testing.T) {
 	}
 	m := startMember(t, n, "m1", 3, t.TempDir())
 	send(t, js, "n1:b1:1", message(recent("n1", "b1", 1)))
-	for seq := uint64(2000); seq >= 2; seq-- { // backwards: the worst order
+	for seq := uint64(2000); seq >= 2; seq-- { // reverse order is the worst case
 		for copies := range 1 + seq%2 {
 			data, err := json.Marshal(message(recent("n1", "b1", seq)))
 			if err != nil {
@@ -222,7 +222,7 @@ func TestProjectionStoresAndAcknowledges2000EventsWithDuplicates(t *testing.T) {
 	if got := m.count(t); got != 2000 {
 		t.Errorf("%d events", got)
 	}
-	// A resend of what is stored brings the acknowledgement again.
+	// Resending a stored event repeats the acknowledgment.
 	for len(acks) > 0 {
 		<-acks
 	}
@@ -235,14 +235,14 @@ func TestProjectionStoresAndAcknowledges2000EventsWithDuplicates(t *testing.T) {
 	}
 }
 
-func TestABadMessageIsRejectedAndHoldsUpNothing(t *testing.T) {
+func TestProjection_RejectsBadMessages(t *testing.T) {
 	n := startNATS(t)
 	_, js := n.connect(t)
 	m := startMember(t, n, "m1", 1, t.TempDir())
-	future, old, unreal, ahead := recent("n1", "b1", 5), recent("n1", "b1", 6), recent("n1", "b1", 7), message(recent("n1", "b1", 8))
+	future, old, invalid, ahead := recent("n1", "b1", 5), recent("n1", "b1", 6), recent("n1", "b1", 7), message(recent("n1", "b1", 8))
 	future.Time = time.Now().Add(48 * time.Hour)
 	old.Time = time.Now().Add(-2 * events.DefaultRetention)
-	unreal.Status = "maybe"
+	invalid.Status = "maybe"
 	ahead.Watermark = 8
 	send(t, js, "n1:b1:1", message(recent("n1", "b1", 1)))
 	send(t, js, "n1:b1:2", []byte("poison"))
@@ -250,17 +250,17 @@ func TestABadMessageIsRejectedAndHoldsUpNothing(t *testing.T) {
 	send(t, js, "n1:b1:4", make([]byte, fleet.MaxEventBytes+1))
 	send(t, js, "n1:b1:5", message(future))
 	send(t, js, "n1:b1:6", message(old))
-	send(t, js, "n1:b1:7", message(unreal))
+	send(t, js, "n1:b1:7", message(invalid))
 	send(t, js, "n1:b1:8", ahead)
 	send(t, js, "n2:b1:9", message(recent("n2", "b1", 9))) // another node's event
 	send(t, js, "n2:b1:10", []byte("poison"))              // another node's id
-	send(t, js, "", []byte("poison without an id"))        // nobody's
+	send(t, js, "", []byte("poison without an id"))        // no ID
 	send(t, js, "n1:b1:9", message(recent("n1", "b1", 9)))
-	eventually(t, "the good event after the bad ones is stored", func() bool { return m.through(t, "n1") == 9 })
+	eventually(t, "the good event after the bad ones is stored", func() bool { return m.watermark(t, "n1") == 9 })
 	if got := m.count(t); got != 2 {
 		t.Errorf("%d events", got)
 	}
-	if got := m.through(t, "n2"); got != 0 {
+	if got := m.watermark(t, "n2"); got != 0 {
 		t.Errorf("node n1 moved the watermark of n2 to %d", got)
 	}
 	if _, err := m.store.Get(t.Context(), "", "n2:b1:9"); err == nil {
@@ -284,32 +284,32 @@ func TestABadMessageIsRejectedAndHoldsUpNothing(t *testing.T) {
 	}
 }
 
-func TestAMemberDoesNotWaitForWhatTheNodeReleased(t *testing.T) {
+func TestProjection_AdoptsNodeWatermark(t *testing.T) {
 	n := startNATS(t)
 	_, js := n.connect(t)
 	m := startMember(t, n, "m1", 3, t.TempDir())
 	send(t, js, "n1:b1:501", fleet.EventMessage{Watermark: 490, Event: recent("n1", "b1", 501)})
-	eventually(t, "the watermark is the node's", func() bool { return m.through(t, "n1") == 490 })
+	eventually(t, "the watermark matches the node's", func() bool { return m.watermark(t, "n1") == 490 })
 	if got := scrape(t, m.tel, "edgefleet_events_missed_total"); got != "490" {
 		t.Errorf("%s missed", got)
 	}
 }
 
-func TestTheStreamComesBackAfterItWasDeleted(t *testing.T) {
+func TestProjection_RecreatesStream(t *testing.T) {
 	n := startNATS(t)
 	_, js := n.connect(t)
 	m := startMember(t, n, "m1", 1, t.TempDir())
 	for seq := uint64(1); seq <= 10; seq++ {
 		send(t, js, fmt.Sprint(seq), message(recent("n1", "b1", seq)))
 	}
-	eventually(t, "the first are stored", func() bool { return m.through(t, "n1") == 10 })
+	eventually(t, "the first are stored", func() bool { return m.watermark(t, "n1") == 10 })
 	if err := js.DeleteStream(t.Context(), events.Stream); err != nil {
 		t.Fatal(err)
 	}
 	for seq := uint64(11); seq <= 20; seq++ {
 		send(t, js, fmt.Sprint(seq), message(recent("n1", "b1", seq)))
 	}
-	eventually(t, "the others are stored", func() bool { return m.through(t, "n1") == 20 })
+	eventually(t, "the others are stored", func() bool { return m.watermark(t, "n1") == 20 })
 	info, err := js.Stream(t.Context(), events.Stream)
 	if err != nil {
 		t.Fatal(err)
@@ -319,9 +319,9 @@ func TestTheStreamComesBackAfterItWasDeleted(t *testing.T) {
 	}
 }
 
-func TestProjectionOptionsAreChecked(t *testing.T) {
+func TestNewProjection_ValidatesOptions(t *testing.T) {
 	if _, err := events.NewProjection(events.ProjectionOptions{Member: "m1"}); err == nil {
-		t.Error("no store, no error")
+		t.Error("got nil error without a store")
 	}
 }
 
@@ -378,8 +378,8 @@ func ledger(s *spool.Spool) (sum spool.Ledger) {
 	return sum
 }
 
-// balances waits until a store has the node's account of all hits, and every one of them.
-func balances(t *testing.T, s *events.Store, detected uint64) {
+// awaitBalanced waits until the ledger balances with all detected hits stored.
+func awaitBalanced(t *testing.T, s *events.Store, detected uint64) {
 	t.Helper()
 	var all []fleet.EventLedger
 	eventually(t, fmt.Sprintf("the ledger balances with %d hits", detected), func() bool {
@@ -389,7 +389,7 @@ func balances(t *testing.T, s *events.Store, detected uint64) {
 	})
 }
 
-func TestFromTheSpoolToAMajorityOfStores(t *testing.T) {
+func TestProjection_MajorityEndToEnd(t *testing.T) {
 	n := startNATS(t)
 	m1 := startMember(t, n, "m1", 3, t.TempDir())
 	dir2 := t.TempDir()
@@ -402,51 +402,51 @@ func TestFromTheSpoolToAMajorityOfStores(t *testing.T) {
 		}
 	}
 	appendTo(s, 1000)
-	eventually(t, "two of three stores hold all, and the spool is empty", func() bool { return ledger(s).Stored == 1000 })
+	eventually(t, "two of three members store all events", func() bool { return ledger(s).Stored == 1000 })
 	if m1.count(t) != 1000 || m2.count(t) != 1000 {
 		t.Errorf("%d and %d events", m1.count(t), m2.count(t))
 	}
 
-	// One of three is no majority.
+	// One of three is not a majority.
 	m2.stop()
 	if err := m2.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	appendTo(s, 500)
-	eventually(t, "the first store has them", func() bool { return m1.through(t, "n1") == 1500 })
+	eventually(t, "the first store has them", func() bool { return m1.watermark(t, "n1") == 1500 })
 	if got := ledger(s); got.Stored != 1000 || got.Spooled != 500 {
-		t.Fatalf("released by one of three: %+v", got)
+		t.Fatalf("acknowledged without a majority: %+v", got)
 	}
 
-	// JetStream loses its disk, and so does the second member's consumer.
+	// JetStream loses its data, including the second member's consumer.
 	n.stop()
 	n.dir = t.TempDir()
 	n.start(t)
 	m2 = startMember(t, n, "m2", 3, dir2)
-	eventually(t, "the spool sent again what JetStream lost", func() bool { return ledger(s).Stored == 1500 })
+	eventually(t, "the spool resends the lost events", func() bool { return ledger(s).Stored == 1500 })
 	if got := m2.count(t); got != 1500 {
 		t.Errorf("the second member holds %d events", got)
 	}
 
-	// A new member joins with an empty store; then the second one is gone for good.
+	// A new member joins with an empty store, and the second member leaves.
 	m3 := startMember(t, n, "m3", 3, t.TempDir())
 	m2.stop()
 	appendTo(s, 100)
 	eventually(t, "an old and a new member are a majority", func() bool { return ledger(s).Stored == 1600 })
-	if got := m3.through(t, "n1"); got != 1600 {
+	if got := m3.watermark(t, "n1"); got != 1600 {
 		t.Errorf("the new member's watermark is %d", got)
 	}
 
-	// The worker dies with events in its spool; the next one delivers them.
+	// The worker exits with spooled events, and its successor delivers them.
 	m3.stop()
 	appendTo(s, 50)
 	eventually(t, "they are spooled", func() bool { return ledger(s).Detected == 1650 })
 	stop()
 	startMember(t, n, "m4", 3, t.TempDir())
 	next, _ := startNode(t, n, dir, "b2")
-	eventually(t, "the next worker delivered what was left", func() bool { l := ledger(next); return l.Stored == 50 && l.Spooled == 0 })
+	eventually(t, "the next worker delivers the rest", func() bool { l := ledger(next); return l.Stored == 50 && l.Spooled == 0 })
 	if got := m1.count(t); got != 1650 {
 		t.Errorf("the first member holds %d events", got)
 	}
-	balances(t, m1.store, 1650)
+	awaitBalanced(t, m1.store, 1650)
 }

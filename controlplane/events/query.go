@@ -15,41 +15,42 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Limits of a query.
+// Page size limits.
 const (
 	DefaultLimit = 50
 	MaxLimit     = 100
 )
 
-// Query selects events; zero fields select all.
+// Query filters events. Zero fields match everything.
 type Query struct {
-	// Tenant is required of callers that act for a tenant; empty means every tenant.
+	// Tenant must be set by callers that act for a tenant. Empty means all tenants.
 	Tenant fleet.TenantID
 	Host   fleet.HostName
 	Type   fleet.AttackType
 	Status fleet.BlockStatus
-	// Client is the address that they came from.
+	// Client is the client IP address.
 	Client string
-	// Since is the earliest event time, Until the first one too late.
+	// Since (inclusive) and Until (exclusive) limit the event time.
 	Since, Until time.Time
 	// Attack selects the hits of one attack.
 	Attack fleet.AttackID
-	// Cursor is Page.Next of the page before; the other fields must be the same.
+	// Cursor is the Next value of the previous page. The other fields must not change.
 	Cursor string
-	// Limit bounds the page; DefaultLimit if 0, at most MaxLimit.
+	// Limit is the page size, at most MaxLimit. Zero means DefaultLimit.
 	Limit int
 	// Ascending returns the oldest first.
 	Ascending bool
 }
 
-// Page is one page of events, newest first unless the query said otherwise.
+// Page is a page of events, newest first unless the query is ascending.
 type Page struct {
+	// Events is the list of events on this page.
 	Events []fleet.Event `json:"events"`
-	// Next continues after this page; empty on the last one.
+	// Next is the cursor of the next page. It is empty on the last page.
 	Next string `json:"next,omitempty"`
 }
 
-// cursor is the place of the last event of a page.
+// cursor is the position of the last event on a page.
 type cursor struct {
 	Time      int64         `json:"t"`
 	ID        fleet.EventID `json:"i"`
@@ -61,14 +62,14 @@ func (q Query) validate() (Query, cursor, error) {
 		q.Limit = DefaultLimit
 	}
 	if q.Limit < 0 || q.Limit > MaxLimit {
-		return q, cursor{}, fleet.Invalid("limit", "a page of %d events: give 1 to %d", q.Limit, MaxLimit)
+		return q, cursor{}, fleet.Invalid("limit", "a page of %d events is out of range: use 1 to %d", q.Limit, MaxLimit)
 	}
 	if !q.Since.IsZero() && !q.Until.IsZero() && q.Until.Before(q.Since) {
 		return q, cursor{}, fleet.Invalid("until", "the end of the time range is before its start")
 	}
 	c, err := decodeCursor(q.Cursor)
 	if err == nil && q.Cursor != "" && c.Ascending != q.Ascending {
-		err = fleet.Invalid("cursor", "the cursor is of a query in the other order")
+		err = fleet.Invalid("cursor", "the cursor is from a query with the opposite order")
 	}
 	return q, c, err
 }
@@ -84,25 +85,25 @@ func decodeCursor(s string) (cursor, error) {
 }
 
 func errCursor() error {
-	return fleet.Invalid("cursor", "not a cursor of this query: use next of the page before, or leave it out")
+	return fleet.Invalid("cursor", "invalid cursor for this query: use the next value of the previous page, or omit it")
 }
 
-// writeCursor makes an opaque cursor of the place where a page ended.
-func writeCursor(place any) (string, error) {
-	b, err := json.Marshal(place)
+// writeCursor encodes a position as an opaque cursor.
+func writeCursor(pos any) (string, error) {
+	b, err := json.Marshal(pos)
 	return base64.RawURLEncoding.EncodeToString(b), err
 }
 
-// readCursor reads what writeCursor made; an empty cursor is the zero place.
-func readCursor[T any](s string) (place T, err error) {
+// readCursor decodes a cursor. An empty cursor yields the zero position.
+func readCursor[T any](s string) (pos T, err error) {
 	if s == "" {
-		return place, nil
+		return pos, nil
 	}
 	b, err := base64.RawURLEncoding.DecodeString(s)
-	if len(s) > 512 || err != nil || fleet.DecodeStrict(b, &place) != nil {
+	if len(s) > 512 || err != nil || fleet.DecodeStrict(b, &pos) != nil {
 		return *new(T), errCursor()
 	}
-	return place, nil
+	return pos, nil
 }
 
 // Query returns the page of events that q selects.
@@ -114,7 +115,7 @@ func (s *Store) Query(ctx context.Context, q Query) (Page, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return Page{}, fmt.Errorf("query events: %w", err)
 	}
-	hits, err := s.hitsOf(ctx, &q)
+	attack, err := s.resolveAttack(ctx, &q)
 	if err != nil {
 		return Page{}, err
 	}
@@ -125,10 +126,10 @@ func (s *Store) Query(ctx context.Context, q Query) (Page, error) {
 	}
 	page := Page{Events: []fleet.Event{}}
 	for _, sh := range shards {
-		// One more than the page holds shows whether there is another page.
-		evs, err := sh.query(ctx, q, hits, c, q.Limit+1-len(page.Events))
+		// Fetch an extra event to detect a next page.
+		evs, err := sh.query(ctx, q, attack, c, q.Limit+1-len(page.Events))
 		if err != nil {
-			return Page{}, fmt.Errorf("query events of %s: %w", sh.name, s.engine.fail(err))
+			return Page{}, fmt.Errorf("query events of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
 		if page.Events = append(page.Events, evs...); len(page.Events) <= q.Limit {
 			continue
@@ -141,8 +142,8 @@ func (s *Store) Query(ctx context.Context, q Query) (Page, error) {
 	return page, nil
 }
 
-// hitsOf is the attack whose hits q selects, if it does; its tenant and days are those of q then.
-func (s *Store) hitsOf(ctx context.Context, q *Query) (*fleet.Attack, error) {
+// resolveAttack looks up q.Attack, if set, and narrows q to its tenant and time range.
+func (s *Store) resolveAttack(ctx context.Context, q *Query) (*fleet.Attack, error) {
 	if q.Attack == "" {
 		return nil, nil
 	}
@@ -160,7 +161,7 @@ func (s *Store) hitsOf(ctx context.Context, q *Query) (*fleet.Attack, error) {
 	return &a, nil
 }
 
-// days are those that may hold events of q after the cursor.
+// days returns the range of days that may hold matching events after the cursor.
 func (q Query) days(c cursor) (from, to string) {
 	from, to = firstDay, lastDay
 	if !q.Since.IsZero() {
@@ -177,13 +178,13 @@ func (q Query) days(c cursor) (from, to string) {
 	return from, to
 }
 
-// clauses are the conditions of a statement.
+// clauses builds a WHERE clause and its arguments.
 type clauses struct {
 	where []string
 	args  []any
 }
 
-// add takes a condition with a ? for each value.
+// add appends clause if set is true. The clause has a ? for each value.
 func (c *clauses) add(set bool, clause string, values ...any) {
 	if !set {
 		return
@@ -194,13 +195,13 @@ func (c *clauses) add(set bool, clause string, values ...any) {
 	c.where = append(c.where, clause)
 }
 
-// arg is the placeholder of a value.
+// arg binds v and returns its placeholder.
 func (c *clauses) arg(v any) string {
 	c.args = append(c.args, v)
 	return "$" + strconv.Itoa(len(c.args))
 }
 
-// row is the placeholders of a row of VALUES.
+// row binds values and returns them as a VALUES row.
 func (c *clauses) row(values ...any) string {
 	cells := make([]string, len(values))
 	for i, v := range values {
@@ -216,7 +217,7 @@ func (c *clauses) String() string {
 	return " WHERE " + strings.Join(c.where, " AND ")
 }
 
-// filter is what q selects on the columns.
+// filter returns the conditions for q.
 func (q Query) filter() (c clauses) {
 	c.add(q.Tenant != "", "tenant = ?", columnText(string(q.Tenant)))
 	c.add(q.Host != "", "host = ?", columnText(string(q.Host)))
@@ -228,16 +229,16 @@ func (q Query) filter() (c clauses) {
 	return c
 }
 
-func (sh shard) query(ctx context.Context, q Query, hits *fleet.Attack, c cursor, limit int) ([]fleet.Event, error) {
+func (sh shard) query(ctx context.Context, q Query, attack *fleet.Attack, c cursor, limit int) ([]fleet.Event, error) {
 	w, direction := q.filter(), "DESC"
-	if hits != nil {
+	if attack != nil {
 		w.add(true, "host = ? AND type = ? AND parameter = ? AND time >= ? AND time <= ?",
-			columnText(string(hits.Host)), columnText(string(hits.Type)), columnText(hits.Parameter), hits.First.UnixNano(), hits.Last.UnixNano())
+			columnText(string(attack.Host)), columnText(string(attack.Type)), columnText(attack.Parameter), attack.First.UnixNano(), attack.Last.UnixNano())
 	}
 	if q.Ascending {
 		direction = "ASC"
 	}
-	// The time by itself too: partitions are chosen by it.
+	// The separate condition on time enables partition pruning.
 	w.add(c.ID != "" && q.Ascending, "time >= ? AND (time, id) > (?, ?)", c.Time, c.Time, string(c.ID))
 	w.add(c.ID != "" && !q.Ascending, "time <= ? AND (time, id) < (?, ?)", c.Time, c.Time, string(c.ID))
 	at := w.arg(limit)
@@ -261,9 +262,9 @@ func (sh shard) query(ctx context.Context, q Query, hits *fleet.Attack, c cursor
 	return evs, rows.Err()
 }
 
-// Get returns one event; an event of another tenant is ErrNotFound too. An empty tenant means any.
+// Get returns an event. Another tenant's event is ErrNotFound. An empty tenant matches any.
 func (s *Store) Get(ctx context.Context, tenant fleet.TenantID, id fleet.EventID) (fleet.Event, error) {
-	notFound := fleet.NewError(fleet.ErrNotFound, "event", "there is no event %.200q", string(id))
+	notFound := fleet.NewError(fleet.ErrNotFound, "event", "event %.200q does not exist", string(id))
 	if _, _, _, err := fleet.ParseEventID(id); err != nil {
 		return fleet.Event{}, notFound
 	}
@@ -279,7 +280,7 @@ func (s *Store) Get(ctx context.Context, tenant fleet.TenantID, id fleet.EventID
 			continue
 		}
 		if err != nil {
-			return fleet.Event{}, fmt.Errorf("get event: %w", s.engine.fail(err))
+			return fleet.Event{}, fmt.Errorf("get event: %w", s.engine.wrapErr(err))
 		}
 		ev, err := decodeBody(body)
 		if err == nil && tenant != "" && ev.Tenant != tenant {

@@ -10,56 +10,57 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Peers are the other members.
+// Peers gives access to the event stores of the other members.
 type Peers interface {
-	// Others lists them.
+	// Others returns the other members' IDs.
 	Others() []fleet.MemberID
-	// Held is how far a member holds each boot, one page of it: of the boots after the last of the page before.
-	Held(ctx context.Context, member fleet.MemberID, after Held) ([]Held, error)
-	// Part returns what a member has of a span, at most PartNumbers sequence numbers of it from its beginning.
+	// Watermarks returns a page of a member's watermarks after the given boot.
+	Watermarks(ctx context.Context, member fleet.MemberID, after BootWatermark) ([]BootWatermark, error)
+	// Part returns a member's events among the first PartNumbers sequence numbers of a span.
 	Part(ctx context.Context, member fleet.MemberID, s Span) (Part, error)
 }
 
-// RepairOptions configure a Repair; Store and Peers are required.
+// RepairOptions configures a Repair. Store and Peers are required.
 type RepairOptions struct {
 	Store *Store
 	Peers Peers
-	// Every is the time between two rounds; 15 s if 0.
-	Every time.Duration
-	// Pause follows each part that is fetched, so that a repair leaves room for the events of now; 50 ms if 0.
+	// Interval is the time between rounds. The default is 15 seconds.
+	Interval time.Duration
+	// Pause is the delay after each fetched part, which leaves capacity for live events. The default is 50ms.
 	Pause time.Duration
-	// Telemetry receives metrics and logs; none if nil.
+	// Telemetry receives metrics and logs. It may be nil.
 	Telemetry *observability.Telemetry
 }
 
 const (
-	repairEvery = 15 * time.Second
-	repairPause = 50 * time.Millisecond
-	// compareRounds is how many rounds there are from one complete comparison with the other members to the next.
+	repairInterval = 15 * time.Second
+	repairPause    = 50 * time.Millisecond
+	// compareRounds is the number of rounds between full comparisons with the other members.
 	compareRounds = 20
-	// quietFor is how long a boot must have been silent at the other member to be compared: what is on its way is not missing.
-	quietFor = time.Minute
-	// maxBatchRepair bounds the gaps that one round looks at.
+	// minIdle is how long a boot must be idle on a peer before it is compared, so that in-flight events do not count as
+	// missing.
+	minIdle = time.Minute
+	// maxBatchRepair limits the gaps processed per round.
 	maxBatchRepair = 1000
 )
 
-// Repair gets events that this member missed, or lost with its disk, from the other members: what a node released without
-// this member, and what others hold of boots that fell silent.
+// Repair fetches from other members the events that this member missed or lost with its disk. It covers events
+// acknowledged without this member, and idle boots that only peers know.
 type Repair struct {
 	o        RepairOptions
 	repaired func(ctx context.Context, n int)
 	missing  atomic.Uint64
-	// compared is how far each silent boot of other members was compared.
+	// compared is the sequence number up to which each idle boot was compared.
 	compared map[bootKey]uint64
 }
 
-// NewRepair returns a Repair; Run starts it.
+// NewRepair returns a Repair. Call Run to start it.
 func NewRepair(o RepairOptions) (*Repair, error) {
 	if o.Store == nil || o.Peers == nil {
-		return nil, fleet.Invalid("repair", "store and peers are both needed")
+		return nil, fleet.Invalid("repair", "store and peers are required")
 	}
-	if o.Every == 0 {
-		o.Every = repairEvery
+	if o.Interval == 0 {
+		o.Interval = repairInterval
 	}
 	if o.Pause == 0 {
 		o.Pause = repairPause
@@ -75,7 +76,7 @@ func NewRepair(o RepairOptions) (*Repair, error) {
 	return r, nil
 }
 
-// Run repairs until ctx ends. A store that all members share has nothing to repair.
+// Run repairs the store until ctx is done. It returns immediately for a shared store.
 func (r *Repair) Run(ctx context.Context) error {
 	if r.o.Store.Shared() {
 		return nil
@@ -90,16 +91,15 @@ func (r *Repair) Run(ctx context.Context) error {
 			err = fillErr
 		}
 		if err != nil && !failing && ctx.Err() == nil {
-			r.o.Telemetry.Logger.WarnContext(ctx, "events that this member lacks cannot all be fetched from the others yet", "err", err)
+			r.o.Telemetry.Logger.WarnContext(ctx, "failed to fetch missing events from other members", "err", err)
 		}
 		failing = err != nil
-		rest(ctx, r.o.Every)
+		sleep(ctx, r.o.Interval)
 	}
 	return nil
 }
 
-// compare notes what other members hold of silent boots and this one does not. It is not complete while there are
-// boots that speak still.
+// compare records as missing the events of idle boots that only peers have. It is incomplete while any boot is active.
 func (r *Repair) compare(ctx context.Context) (complete bool, err error) {
 	complete = true
 	for _, other := range r.o.Peers.Others() {
@@ -114,8 +114,8 @@ func (r *Repair) compare(ctx context.Context) (complete bool, err error) {
 
 func (r *Repair) compareWith(ctx context.Context, other fleet.MemberID) (complete bool, err error) {
 	complete = true
-	for after := (Held{}); ; {
-		page, err := r.o.Peers.Held(ctx, other, after)
+	for after := (BootWatermark{}); ; {
+		page, err := r.o.Peers.Watermarks(ctx, other, after)
 		if err != nil {
 			return false, err
 		}
@@ -124,23 +124,23 @@ func (r *Repair) compareWith(ctx context.Context, other fleet.MemberID) (complet
 			if fleet.ValidateID("node_id", h.Node) != nil || fleet.ValidateID("boot", h.Boot) != nil || h.Through <= r.compared[k] {
 				continue
 			}
-			if r.o.Store.o.Now().Sub(h.Updated) < quietFor {
+			if r.o.Store.o.Now().Sub(h.Updated) < minIdle {
 				complete = false
 				continue
 			}
-			if err := r.o.Store.note(ctx, Span{h.Node, h.Boot, 1, h.Through}); err != nil {
+			if err := r.o.Store.recordMissing(ctx, Span{h.Node, h.Boot, 1, h.Through}); err != nil {
 				return false, err
 			}
 			r.compared[k] = h.Through
 		}
-		if len(page) < heldPage {
+		if len(page) < watermarkPageSize {
 			return complete, nil
 		}
 		after = page[len(page)-1]
 	}
 }
 
-// fill goes through the gaps, the oldest first.
+// fill fetches the missing ranges in order.
 func (r *Repair) fill(ctx context.Context) error {
 	gaps, total, err := r.o.Store.gaps(ctx, maxBatchRepair)
 	if err != nil {
@@ -148,7 +148,7 @@ func (r *Repair) fill(ctx context.Context) error {
 	}
 	r.missing.Store(total)
 	if len(r.o.Peers.Others()) == 0 {
-		return nil // nobody to ask: it may be that others are not known yet
+		return nil // the peers may not be known yet
 	}
 	var failed error
 	for _, gap := range gaps {
@@ -163,26 +163,26 @@ func (r *Repair) fill(ctx context.Context) error {
 			}
 			gap.From = part.To + 1
 			r.missing.Store(r.missing.Load() - min(r.missing.Load(), part.To-part.From+1))
-			rest(ctx, r.o.Pause)
+			sleep(ctx, r.o.Pause)
 		}
 	}
 	return failed
 }
 
-// fillPart returns nil when all events of the part are here, or every other member was asked.
+// fillPart returns nil once the part is complete or every peer has been queried.
 func (r *Repair) fillPart(ctx context.Context, part Span) error {
-	if held, err := r.o.Store.has(ctx, part); err != nil || held == part.To-part.From+1 {
-		return err // it came by itself
+	if stored, err := r.o.Store.countStored(ctx, part); err != nil || stored == part.To-part.From+1 {
+		return err // already complete
 	}
 	var failed error
 	for _, other := range r.o.Peers.Others() {
 		for from := part.From; from <= part.To && ctx.Err() == nil; {
 			got, err := r.o.Peers.Part(ctx, other, Span{part.Node, part.Boot, from, part.To})
 			if err == nil && (got.Through < from || got.Through > part.To) {
-				err = fleet.NewError(fleet.ErrCorrupt, "", "it answers up to number %d when asked for %d to %d", got.Through, from, part.To)
+				err = fleet.NewError(fleet.ErrCorrupt, "", "the response ends at %d, outside the requested range %d to %d", got.Through, from, part.To)
 			}
 			if err == nil {
-				err = r.keep(ctx, got.Events, Span{part.Node, part.Boot, from, got.Through})
+				err = r.storeFetched(ctx, got.Events, Span{part.Node, part.Boot, from, got.Through})
 			}
 			if err != nil {
 				failed = fmt.Errorf("events %d to %d of node %s from member %s: %w", from, part.To, part.Node, other, err)
@@ -190,32 +190,32 @@ func (r *Repair) fillPart(ctx context.Context, part Span) error {
 			}
 			from = got.Through + 1
 		}
-		held, err := r.o.Store.has(ctx, part)
-		if err != nil || held == part.To-part.From+1 {
+		stored, err := r.o.Store.countStored(ctx, part)
+		if err != nil || stored == part.To-part.From+1 {
 			return err
 		}
 	}
 	return failed
 }
 
-// keep stores events that another member sent, if they are what was asked for.
-func (r *Repair) keep(ctx context.Context, evs []fleet.Event, asked Span) error {
-	window, kept := r.o.Store.window(), evs[:0:0]
+// storeFetched stores events from a peer after checking that they are in the requested span.
+func (r *Repair) storeFetched(ctx context.Context, evs []fleet.Event, requested Span) error {
+	window, accepted := r.o.Store.window(), evs[:0:0]
 	for _, ev := range evs {
-		if ev.NodeID != asked.Node || ev.Boot != asked.Boot || ev.Seq < asked.From || ev.Seq > asked.To {
-			return fleet.NewError(fleet.ErrCorrupt, "event", "event %.100q is not one that was asked for", string(ev.ID))
+		if ev.NodeID != requested.Node || ev.Boot != requested.Boot || ev.Seq < requested.From || ev.Seq > requested.To {
+			return fleet.NewError(fleet.ErrCorrupt, "event", "event %.100q was not requested", string(ev.ID))
 		}
-		if !window.holds(ev.Time) {
-			continue // past retention here
+		if !window.contains(ev.Time) {
+			continue // outside this member's retention
 		}
-		kept = append(kept, ev)
+		accepted = append(accepted, ev)
 	}
-	if len(kept) == 0 {
+	if len(accepted) == 0 {
 		return nil
 	}
-	if err := r.o.Store.Put(ctx, kept); err != nil {
+	if err := r.o.Store.Put(ctx, accepted); err != nil {
 		return err
 	}
-	r.repaired(ctx, len(kept))
+	r.repaired(ctx, len(accepted))
 	return nil
 }

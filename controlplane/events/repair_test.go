@@ -16,12 +16,12 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// peers are the stores of other members; those of away do not answer.
+// peers serves the stores of other members. Members in down return errors.
 type peers struct {
 	stores map[fleet.MemberID]*events.Store
 
 	mu   sync.Mutex
-	away map[fleet.MemberID]bool
+	down map[fleet.MemberID]bool
 }
 
 func (p *peers) Others() (ids []fleet.MemberID) {
@@ -36,18 +36,18 @@ func (p *peers) Others() (ids []fleet.MemberID) {
 func (p *peers) at(id fleet.MemberID) (*events.Store, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.away[id] {
-		return nil, errors.New("it is away")
+	if p.down[id] {
+		return nil, errors.New("member is down")
 	}
 	return p.stores[id], nil
 }
 
-func (p *peers) Held(ctx context.Context, id fleet.MemberID, after events.Held) ([]events.Held, error) {
+func (p *peers) Watermarks(ctx context.Context, id fleet.MemberID, after events.BootWatermark) ([]events.BootWatermark, error) {
 	s, err := p.at(id)
 	if err != nil {
 		return nil, err
 	}
-	return s.Held(ctx, after)
+	return s.Watermarks(ctx, after)
 }
 
 func (p *peers) Part(ctx context.Context, id fleet.MemberID, span events.Span) (events.Part, error) {
@@ -58,10 +58,10 @@ func (p *peers) Part(ctx context.Context, id fleet.MemberID, span events.Span) (
 	return s.Part(ctx, span)
 }
 
-// repairing runs a repair of s until the test ends.
-func repairing(t *testing.T, s *events.Store, p events.Peers, tel *observability.Telemetry) {
+// startRepair runs a Repair of s until the test ends.
+func startRepair(t *testing.T, s *events.Store, p events.Peers, tel *observability.Telemetry) {
 	t.Helper()
-	r, err := events.NewRepair(events.RepairOptions{Store: s, Peers: p, Every: 20 * time.Millisecond, Pause: time.Millisecond, Telemetry: tel})
+	r, err := events.NewRepair(events.RepairOptions{Store: s, Peers: p, Interval: 20 * time.Millisecond, Pause: time.Millisecond, Telemetry: tel})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func stored(t *testing.T, s *events.Store) (all []fleet.Event) {
 	}
 }
 
-func TestAMemberThatLostItsStoreUnderLoadGetsTheSameEventsBack(t *testing.T) {
+func TestRepair_LostStore(t *testing.T) {
 	n := startNATS(t)
 	m1, m2 := startMember(t, n, "m1", 3, t.TempDir()), startMember(t, n, "m2", 3, t.TempDir())
 	m3 := startMember(t, n, "m3", 3, t.TempDir())
@@ -103,17 +103,17 @@ func TestAMemberThatLostItsStoreUnderLoadGetsTheSameEventsBack(t *testing.T) {
 		}
 	}
 	load(1500)
-	eventually(t, "the third member has events too", func() bool { return m3.through(t, "n1") > 500 })
+	eventually(t, "the third member has events too", func() bool { return m3.watermark(t, "n1") > 500 })
 	m3.stop()
 	if err := m3.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	load(500)
-	eventually(t, "all are released without it", func() bool { return ledger(s).Stored == 2000 })
+	eventually(t, "all events are acknowledged without m3", func() bool { return ledger(s).Stored == 2000 })
 
-	// Its disk is new, and its consumer does not deliver again what it had; events go on.
+	// m3 restarts with an empty disk. Its consumer does not redeliver old events, and new events keep arriving.
 	m3 = startMember(t, n, "m3", 3, t.TempDir())
-	repairing(t, m3.store, &peers{stores: map[fleet.MemberID]*events.Store{"m1": m1.store, "m2": m2.store}}, m3.tel)
+	startRepair(t, m3.store, &peers{stores: map[fleet.MemberID]*events.Store{"m1": m1.store, "m2": m2.store}}, m3.tel)
 	load(500)
 	eventually(t, "the ledger balances", func() bool { l := ledger(s); return l.Stored == 2500 && l.Detected == 2500 && l.Spooled == 0 })
 	eventually(t, "the new store has them all", func() bool { return m3.count(t) == 2500 })
@@ -121,7 +121,7 @@ func TestAMemberThatLostItsStoreUnderLoadGetsTheSameEventsBack(t *testing.T) {
 		t.Error(diff)
 	}
 	eventually(t, "nothing is missing", func() bool { return scrape(t, m3.tel, "edgefleet_events_missing") == "0" })
-	balances(t, m3.store, 2500)
+	awaitBalanced(t, m3.store, 2500)
 	if got := scrape(t, m3.tel, "edgefleet_events_repaired_total"); got == "" || got == "0" {
 		t.Errorf("%q repaired", got)
 	}
@@ -130,7 +130,7 @@ func TestAMemberThatLostItsStoreUnderLoadGetsTheSameEventsBack(t *testing.T) {
 	}
 }
 
-func TestEventsOfSilentBootsComeFromWhoeverHasThem(t *testing.T) {
+func TestRepair_IdleBoots(t *testing.T) {
 	now := storetest.Now
 	clock := func(o *events.Options) { o.Now = func() time.Time { return now } }
 	a, b := openStore(t, t.TempDir(), clock), openStore(t, t.TempDir(), clock)
@@ -138,7 +138,7 @@ func TestEventsOfSilentBootsComeFromWhoeverHasThem(t *testing.T) {
 	for seq := uint64(1); seq <= 500; seq++ {
 		ev := storetest.Event("n1", "b1", seq, "acme", time.Duration(600-seq)*10*time.Minute)
 		want = append(want, ev)
-		if seq <= 300 { // each has what the other has not, and they have a hundred both
+		if seq <= 300 { // the two stores overlap by 100 events
 			atA = append(atA, ev)
 		}
 		if seq > 200 {
@@ -150,33 +150,33 @@ func TestEventsOfSilentBootsComeFromWhoeverHasThem(t *testing.T) {
 	if _, err := a.Skip(t.Context(), events.Span{Node: "n1", Boot: "b1", From: 1, To: 500}); err != nil {
 		t.Fatal(err)
 	}
-	now = now.Add(2 * time.Minute) // both fell silent
-	tel, p := observability.Discard(), &peers{stores: map[fleet.MemberID]*events.Store{"m1": a, "m2": b}, away: map[fleet.MemberID]bool{"m2": true}}
+	now = now.Add(2 * time.Minute) // the boot is now idle on both
+	tel, p := observability.Discard(), &peers{stores: map[fleet.MemberID]*events.Store{"m1": a, "m2": b}, down: map[fleet.MemberID]bool{"m2": true}}
 	fresh := openStore(t, t.TempDir(), clock)
-	repairing(t, fresh, p, tel)
-	eventually(t, "what the one has is here", func() bool { return len(stored(t, fresh)) == 300 })
-	// What others hold does not count for the watermark.
-	eventually(t, "the watermark is at the last that is here", func() bool {
-		n, err := fresh.Through(t.Context(), "n1", "b1")
+	startRepair(t, fresh, p, tel)
+	eventually(t, "m1's events are repaired", func() bool { return len(stored(t, fresh)) == 300 })
+	// Events stored only on peers do not advance the watermark.
+	eventually(t, "the watermark is at the last stored event", func() bool {
+		n, err := fresh.Watermark(t.Context(), "n1", "b1")
 		return err == nil && n == 300
 	})
 	if got := scrape(t, tel, "edgefleet_events_missing"); got == "0" {
-		t.Error("nothing is said to be missing while a member is away")
+		t.Error("got no missing events while a member is down")
 	}
 	p.mu.Lock()
-	p.away = nil
+	p.down = nil
 	p.mu.Unlock()
-	eventually(t, "what the other has is here", func() bool { return len(stored(t, fresh)) == 500 })
+	eventually(t, "m2's events are repaired", func() bool { return len(stored(t, fresh)) == 500 })
 	if diff := cmp.Diff(want, stored(t, fresh)); diff != "" {
 		t.Error(diff)
 	}
 	eventually(t, "nothing is missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "0" })
 }
 
-// liar is a member that answers with something else.
-type liar struct{ peers }
+// faultyPeer returns events that were not requested.
+type faultyPeer struct{ peers }
 
-func (l *liar) Part(ctx context.Context, id fleet.MemberID, span events.Span) (events.Part, error) {
+func (l *faultyPeer) Part(ctx context.Context, id fleet.MemberID, span events.Span) (events.Part, error) {
 	part, err := l.peers.Part(ctx, id, span)
 	for i := range part.Events {
 		part.Events[i].Boot = "b2"
@@ -185,13 +185,13 @@ func (l *liar) Part(ctx context.Context, id fleet.MemberID, span events.Span) (e
 	return part, err
 }
 
-func TestEventsThatNobodyAskedForAreNotStored(t *testing.T) {
+func TestRepair_RejectsUnrequestedEvents(t *testing.T) {
 	now := storetest.Now
 	clock := func(o *events.Options) { o.Now = func() time.Time { return now } }
 	a, fresh, tel := openStore(t, t.TempDir(), clock), openStore(t, t.TempDir(), clock), observability.Discard()
 	put(t, a, storetest.Event("n1", "b1", 1, "acme", 0))
 	now = now.Add(2 * time.Minute)
-	repairing(t, fresh, &liar{peers{stores: map[fleet.MemberID]*events.Store{"m1": a}}}, tel)
+	startRepair(t, fresh, &faultyPeer{peers{stores: map[fleet.MemberID]*events.Store{"m1": a}}}, tel)
 	eventually(t, "it is missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "1" })
 	if got := stored(t, fresh); len(got) != 0 {
 		t.Errorf("stored: %v", got)

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// row is an event as tables have it: its JSON, and beside it what queries filter, group and sort by.
+// row is an event's JSON with the columns that queries filter, group and sort by.
 type row struct {
 	ev     fleet.Event
 	time   int64
@@ -20,7 +20,7 @@ type row struct {
 	body   []byte
 }
 
-// textColumns are the columns that hold text of the event, id first.
+// textColumns lists the text columns, starting with id.
 var textColumns = [...]string{"id", "tenant", "host", "type", "status", "node", "region", "client_ip", "method", "path", "point", "parameter"}
 
 // columns lists all columns in the order of row.args.
@@ -38,7 +38,7 @@ func rowOf(ev fleet.Event) (row, error) {
 	return r, err
 }
 
-// rowsOf makes rows with all processors, of which a writer to one file uses one.
+// rowsOf encodes events in parallel, because the database writer is single-threaded.
 func rowsOf(evs []fleet.Event) ([]row, error) {
 	rows := make([]row, len(evs))
 	var g errgroup.Group
@@ -54,7 +54,7 @@ func rowsOf(evs []fleet.Event) ([]row, error) {
 	return rows, g.Wait()
 }
 
-// args are the values of columns.
+// args returns the row's values in the order of columns.
 func (r row) args() []any {
 	args := make([]any, 0, len(r.texts)+4)
 	for _, t := range r.texts {
@@ -63,7 +63,8 @@ func (r row) args() []any {
 	return append(args, r.time, r.status, r.hits, r.body)
 }
 
-// columnText is text that every engine takes: an attacker's NUL must not keep an event out of the store.
+// columnText sanitizes s for every engine, so that an attacker's NUL byte or invalid UTF-8 cannot keep an event out of
+// the store.
 func columnText(s string) string {
 	return strings.ReplaceAll(strings.ToValidUTF8(s, "\uFFFD"), "\x00", "\uFFFD")
 }

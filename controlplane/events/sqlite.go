@@ -22,8 +22,8 @@ import (
 
 const daySuffix = ".events.db"
 
-// daySchema keeps an event as its JSON, with what queries filter and sort by beside it. Each index serves one kind of
-// query: a tenant's, an operator's, a host's, a type's. Attacks are those of the day alone.
+// daySchema is the schema of a day's file. The indexes serve queries by tenant, across tenants, by host and by type.
+// The attacks table holds only that day's fragments.
 const daySchema = `
 CREATE TABLE IF NOT EXISTS events (
 	id              TEXT NOT NULL UNIQUE,
@@ -84,10 +84,10 @@ CREATE TABLE IF NOT EXISTS lost (
 ) STRICT, WITHOUT ROWID;
 `
 
-// sqlite is the engine of a member of its own: a file for each UTC day of event time.
+// sqlite is the member-local engine, with a file per UTC day of event time.
 type sqlite struct {
 	dir string
-	// files guards days: queries hold it shared, so that no file is deleted under them.
+	// files guards days. Queries hold a read lock, so that files are not deleted while in use.
 	files  sync.RWMutex
 	days   map[string]*day
 	closed bool
@@ -114,9 +114,9 @@ func openSQLite(dir string) (*sqlite, error) {
 
 func (e *sqlite) ready(context.Context) error { return nil }
 
-func (e *sqlite) fail(err error) error { return err }
+func (e *sqlite) wrapErr(err error) error { return err }
 
-// put is one transaction a day.
+// put uses one transaction per day.
 func (e *sqlite) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Event, err error) {
 	byDay := map[string][]fleet.Event{}
 	for _, ev := range evs {
@@ -137,7 +137,7 @@ func (e *sqlite) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Even
 	return fresh, nil
 }
 
-// day returns the file of a day, created if need be.
+// day returns the file of a day, creating it if needed.
 func (e *sqlite) day(name string) (*day, error) {
 	e.files.Lock()
 	defer e.files.Unlock()
@@ -155,7 +155,7 @@ func (e *sqlite) day(name string) (*day, error) {
 	return d, nil
 }
 
-func (e *sqlite) change(ctx context.Context, name string, fn func(*sql.Tx) error) error {
+func (e *sqlite) update(ctx context.Context, name string, fn func(*sql.Tx) error) error {
 	d, err := e.day(name)
 	if err != nil {
 		return err
@@ -239,18 +239,18 @@ func openDay(dir, name string) (*day, error) {
 	return &day{name: name, path: path, db: db}, nil
 }
 
-// addHits gives the file of an earlier build the column that it lacks: there, an event stands for one hit.
+// addHits adds the hits column to a file from an earlier version, in which each event is one hit.
 func addHits(db *sql.DB) error {
-	var there int
-	if err := db.QueryRow(`SELECT count(*) FROM pragma_table_info('events') WHERE name = 'hits'`).Scan(&there); err != nil || there > 0 {
+	var n int
+	if err := db.QueryRow(`SELECT count(*) FROM pragma_table_info('events') WHERE name = 'hits'`).Scan(&n); err != nil || n > 0 {
 		return err
 	}
 	_, err := db.Exec(`ALTER TABLE events ADD COLUMN hits INTEGER NOT NULL DEFAULT 1`)
 	return err
 }
 
-// openDB opens a database that syncs every commit. It has room for the indexes that events are written to, and copies what was
-// written to its place in large parts. Idle connections are closed, so that old days hold no descriptors and no memory.
+// openDB opens a database that syncs every commit. The cache is sized for the indexes, and WAL checkpoints are large.
+// Idle connections are closed, so that old days use no descriptors or memory.
 func openDB(path, schema string) (*sql.DB, error) {
 	dsn := "file:" + (&url.URL{Path: path}).EscapedPath() + "?_txlock=immediate" +
 		"&_pragma=busy_timeout(10000)&_pragma=journal_mode(WAL)&_pragma=synchronous(FULL)" +
@@ -268,22 +268,22 @@ func openDB(path, schema string) (*sql.DB, error) {
 	return db, nil
 }
 
-// eachRow runs one small statement for each row: to find the parameters of a large one takes the driver a time that grows with
-// their square.
-var eachRow = dialect{
+// sqliteDialect runs a prepared statement per row, because the driver's parameter binding is quadratic in the number of
+// parameters.
+var sqliteDialect = dialect{
 	among: "IN (SELECT value FROM json_each(?))",
 	insert: func(ctx context.Context, tx *sql.Tx, head, tail string, rows [][]any) error {
 		if len(rows) == 0 {
 			return nil
 		}
 		var w clauses
-		one, err := tx.PrepareContext(ctx, head+" VALUES "+w.row(rows[0]...)+" "+tail)
+		stmt, err := tx.PrepareContext(ctx, head+" VALUES "+w.row(rows[0]...)+" "+tail)
 		if err != nil {
 			return err
 		}
-		defer func() { _ = one.Close() }()
+		defer func() { _ = stmt.Close() }()
 		for _, r := range rows {
-			if _, err := one.ExecContext(ctx, r...); err != nil {
+			if _, err := stmt.ExecContext(ctx, r...); err != nil {
 				return err
 			}
 		}
@@ -291,12 +291,12 @@ var eachRow = dialect{
 	},
 }
 
-func (e *sqlite) dialect() dialect { return eachRow }
+func (e *sqlite) dialect() dialect { return sqliteDialect }
 
-// insertOne adds one row to a day's file.
+// insertOne inserts a row into a day's file.
 var insertOne = "INSERT INTO events (" + columns + ") VALUES (?" + strings.Repeat(", ?", len(textColumns)+3) + ") ON CONFLICT (id) DO NOTHING"
 
-// put stores events in one transaction and returns those that were not there.
+// put stores events in one transaction and returns the new events.
 func (d *day) put(ctx context.Context, evs []fleet.Event) (added []fleet.Event, err error) {
 	rows, err := rowsOf(evs)
 	if err != nil {
@@ -306,8 +306,8 @@ func (d *day) put(ctx context.Context, evs []fleet.Event) (added []fleet.Event, 
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after Commit
-	// The transaction ends with ctx. For statements that can be cancelled themselves the driver starts a goroutine each.
+	defer func() { _ = tx.Rollback() }() // no-op after Commit
+	// The transaction is already bound to ctx. A cancelable statement would cost the driver a goroutine each.
 	ctx = context.WithoutCancel(ctx)
 	insert, err := tx.PrepareContext(ctx, insertOne)
 	if err != nil {
@@ -325,10 +325,10 @@ func (d *day) put(ctx context.Context, evs []fleet.Event) (added []fleet.Event, 
 			added = append(added, r.ev)
 		}
 	}
-	if err := fold(ctx, tx, eachRow, added); err != nil {
+	if err := updateAttacks(ctx, tx, sqliteDialect, added); err != nil {
 		return nil, err
 	}
-	if err := enter(ctx, tx, eachRow, added); err != nil {
+	if err := updateLedger(ctx, tx, sqliteDialect, added); err != nil {
 		return nil, err
 	}
 	if err := tx.Commit(); err != nil {

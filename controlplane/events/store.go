@@ -1,12 +1,12 @@
-// Package events is the event store: attack events in a member's own SQLite or in a PostgreSQL that all members share, and
-// the projection that fills it from JetStream and acknowledges to the nodes what is durable.
+// Package events stores attack events, either in SQLite on each member or in a PostgreSQL database shared by all
+// members.
 //
-// It owns the event files or tables (one for each UTC day of event time), the watermark of each node's boot, and the
-// stream's configuration. It does not mask and does not decide who may read: callers pass the tenant. What a
-// member never got, or lost with its disk, a Repair fetches from the other members.
+// A Store partitions events by UTC day and tracks a watermark for each boot of a node. A Projection fills it from
+// JetStream and acknowledges durable events to the nodes. A Repair fetches from other members the events that a member
+// missed or lost. Events arrive already masked, and callers enforce access by passing the tenant.
 //
-// JetStream is a buffer only: when it is away, or lost its disk, nodes keep what was not acknowledged and send it again.
-// When the member's disk fails or PostgreSQL is away, nothing is acknowledged, and writing is tried again until it works.
+// JetStream is only a buffer: nodes resend unacknowledged events if it is unavailable or loses data. If the store
+// fails, nothing is acknowledged and writes are retried until they succeed.
 package events
 
 import (
@@ -22,25 +22,25 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure a Store.
+// Options configures a Store.
 type Options struct {
-	// Dir holds the files of a store that is this member's own; it is created.
+	// Dir is the directory of a local store. It is created if needed.
 	Dir string
-	// Postgres, if not nil, is a PostgreSQL that all members share instead.
+	// Postgres, if not nil, selects a shared PostgreSQL store instead.
 	Postgres *Postgres
-	// Retention is how long events are kept; 90 days if 0. Whole days are deleted.
+	// Retention is how long events are retained. The default is 90 days. Events are deleted by whole days.
 	Retention time.Duration
-	// Days are for how many days the events of tenants are kept that keep them for less; optional.
+	// Days returns the retention in days of tenants with a shorter retention. It may be nil.
 	Days func() map[fleet.TenantID]int
-	// Telemetry receives metrics and logs; none if nil.
+	// Telemetry receives metrics and logs. It may be nil.
 	Telemetry *observability.Telemetry
-	// Now is the clock; time.Now if nil.
+	// Now is the clock. It defaults to time.Now.
 	Now func() time.Time
-	// Uptime goes on evenly when the clock is set; the monotonic reading of Now if nil.
+	// Uptime is a monotonic clock. It defaults to the monotonic reading of Now.
 	Uptime func() time.Duration
 }
 
-// DefaultRetention is how long events are kept unless the options say otherwise.
+// DefaultRetention is the default event retention.
 const DefaultRetention = 90 * 24 * time.Hour
 
 func (o Options) withDefaults() Options {
@@ -65,39 +65,39 @@ func (o Options) validate() error {
 		return fleet.Invalid("dir", "the event store needs a directory")
 	}
 	if o.Retention < 24*time.Hour {
-		return fleet.Invalid("retention", "events would be kept for %s: give at least a day", o.Retention)
+		return fleet.Invalid("retention", "a retention of %s is too short: use at least a day", o.Retention)
 	}
 	return nil
 }
 
-// Store is an open event store. All methods may be called concurrently.
+// Store is an event store. It is safe for concurrent use.
 type Store struct {
 	o     Options
 	met   instruments
 	clock *clock
 
-	// writing serialises Put and Skip.
+	// writing serializes writes.
 	writing sync.Mutex
 	engine  engine
 	marks   *marks
 	tail    tail
-	// reported is what nodes say of their spools.
+	// reported holds the nodes' spool totals.
 	reported reported
-	// audited is when the whole ledger was looked at last, unaccounted the hits by which it did not balance.
-	audited     time.Time
-	unaccounted atomic.Uint64
-	pruned      string
-	closed      bool
+	// ledgerChecked is the time of the last ledger check, and unaccounted the number of hits that did not balance.
+	ledgerChecked time.Time
+	unaccounted   atomic.Uint64
+	pruned        string
+	closed        bool
 }
 
-// Open opens or creates the store, and deletes days that are past retention. A PostgreSQL need not be there yet: until it
-// is, every call says that it is away.
+// Open opens or creates the store and deletes days past retention. PostgreSQL need not be reachable yet: calls return
+// ErrUnavailable until it is.
 func Open(o Options) (*Store, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Store{o: o, met: newInstruments(o.Telemetry), clock: &clock{now: o.Now, uptime: o.Uptime, believed: o.Now().Round(0), at: o.Uptime()}}
+	s := &Store{o: o, met: newInstruments(o.Telemetry), clock: &clock{now: o.Now, uptime: o.Uptime, trusted: o.Now().Round(0), at: o.Uptime()}}
 	s.tail.skipped = s.met.tailSkipped
 	if err := s.openEngine(); err != nil {
 		return nil, fmt.Errorf("open event store: %w", err)
@@ -107,7 +107,7 @@ func Open(o Options) (*Store, error) {
 			return nil, errors.Join(fmt.Errorf("open event store: %w", err), s.Close())
 		}
 	}
-	gaugeGaps(o.Telemetry, s.marks)
+	registerGapGauge(o.Telemetry, s.marks)
 	o.Telemetry.Gauge("edgefleet_events_unaccounted", func() []observability.Sample {
 		return []observability.Sample{{Value: float64(s.unaccounted.Load())}}
 	})
@@ -121,7 +121,7 @@ func (s *Store) openEngine() error {
 			return err
 		}
 		s.marks = &marks{db: pg.db, now: s.o.Now, lock: lockMarks, gaps: map[bootKey]gap{}}
-		pg.opened = s.marks.read
+		pg.opened = s.marks.load
 		s.engine = pg
 		return nil
 	}
@@ -136,16 +136,15 @@ func (s *Store) openEngine() error {
 	return nil
 }
 
-// Shared reports whether all members share one store outside of them: what it has committed is safe by itself, and counts
-// for all members.
+// Shared reports whether all members use one external store, whose commits count for every member.
 func (s *Store) Shared() bool { return s.o.Postgres != nil }
 
-// Put stores events and returns when they are synced to disk. Events that are held already are left as they are. A batch
-// that spans days may be several transactions; after an error, put the whole batch again.
+// Put stores events durably and ignores duplicates. A batch may span several transactions, so retry the whole batch
+// after an error.
 func (s *Store) Put(ctx context.Context, evs []fleet.Event) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	began := s.o.Now()
+	start := s.o.Now()
 	spans := make([]Span, 0, len(evs))
 	for _, ev := range evs {
 		if err := ev.Validate(); err != nil {
@@ -157,17 +156,17 @@ func (s *Store) Put(ctx context.Context, evs []fleet.Event) error {
 		return fmt.Errorf("put events: %w", err)
 	}
 	if err := s.prune(ctx); err != nil {
-		s.o.Telemetry.Logger.WarnContext(ctx, "cannot delete events that are past retention", "err", err)
+		s.o.Telemetry.Logger.WarnContext(ctx, "failed to delete expired events", "err", err)
 	}
 	fresh, err := s.engine.put(ctx, evs)
 	if err != nil {
-		return fmt.Errorf("put events: %w", s.engine.fail(err))
+		return fmt.Errorf("put events: %w", s.engine.wrapErr(err))
 	}
-	// The watermark follows the events: after a crash between the two it is behind, and a resend moves it.
+	// Advance the watermark after the events. A crash in between leaves it behind until the node resends.
 	if _, err := s.marks.cover(ctx, spans, false); err != nil {
-		return fmt.Errorf("put events: %w", s.engine.fail(err))
+		return fmt.Errorf("put events: %w", s.engine.wrapErr(err))
 	}
-	s.met.stored(ctx, len(fresh), len(evs)-len(fresh), s.o.Now().Sub(began))
+	s.met.stored(ctx, len(fresh), len(evs)-len(fresh), s.o.Now().Sub(start))
 	if s.Shared() {
 		fresh = s.tail.unseen(evs) // another member may have stored them first
 	}
@@ -175,19 +174,19 @@ func (s *Store) Put(ctx context.Context, evs []fleet.Event) error {
 	return nil
 }
 
-// Span is a range of sequence numbers of one boot of a node, From and To included.
+// Span is an inclusive range of sequence numbers in one boot of a node.
 type Span struct {
 	Node     fleet.NodeID
 	Boot     string
 	From, To uint64
 }
 
-// Skip moves watermarks over sequence numbers that this store will never hold, and returns how many those are.
+// Skip advances watermarks over sequence numbers that will never be stored, and returns how many were skipped.
 func (s *Store) Skip(ctx context.Context, spans ...Span) (uint64, error) {
 	return s.skip(ctx, spans, false)
 }
 
-// Miss is Skip of what other members hold: it is remembered until a Repair has fetched it from them.
+// Miss is like Skip for events that other members have. It records them for a Repair to fetch.
 func (s *Store) Miss(ctx context.Context, spans ...Span) (uint64, error) {
 	return s.skip(ctx, spans, true)
 }
@@ -200,20 +199,19 @@ func (s *Store) skip(ctx context.Context, spans []Span, missed bool) (uint64, er
 	}
 	n, err := s.marks.cover(ctx, spans, missed)
 	if err != nil {
-		return 0, fmt.Errorf("skip events: %w", s.engine.fail(err))
+		return 0, fmt.Errorf("skip events: %w", s.engine.wrapErr(err))
 	}
 	return n, nil
 }
 
-// Through returns the watermark of a node's boot: every sequence number up to it is stored or skipped. It is 0 for a boot
-// never heard of.
-func (s *Store) Through(ctx context.Context, node fleet.NodeID, boot string) (uint64, error) {
+// Watermark returns the sequence number up to which a boot's events are stored or skipped. It is 0 for an unknown boot.
+func (s *Store) Watermark(ctx context.Context, node fleet.NodeID, boot string) (uint64, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return 0, fmt.Errorf("read watermark: %w", err)
 	}
 	n, err := s.marks.through(ctx, node, boot)
 	if err != nil {
-		return 0, fmt.Errorf("read watermark: %w", s.engine.fail(err))
+		return 0, fmt.Errorf("read watermark: %w", s.engine.wrapErr(err))
 	}
 	return n, nil
 }
@@ -234,12 +232,12 @@ func (s *Store) Close() error {
 	return errors.Join(errs...)
 }
 
-// pruneEvery is how often Run looks.
-const pruneEvery = time.Hour
+// pruneInterval is how often Run checks for expired events.
+const pruneInterval = time.Hour
 
-// Run deletes what is past retention while no events come, too, until ctx ends.
+// Run deletes expired events, even while no new events arrive, until ctx is done.
 func (s *Store) Run(ctx context.Context) error {
-	tick := time.NewTicker(pruneEvery)
+	tick := time.NewTicker(pruneInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -248,18 +246,18 @@ func (s *Store) Run(ctx context.Context) error {
 		case <-tick.C:
 		}
 		if s.engine.ready(ctx) != nil {
-			continue // who puts events says so
+			continue // Put reports this error
 		}
 		s.writing.Lock()
 		err := s.prune(ctx)
 		s.writing.Unlock()
 		if err != nil && ctx.Err() == nil {
-			s.o.Telemetry.Logger.WarnContext(ctx, "cannot delete events that are past retention", "err", err)
+			s.o.Telemetry.Logger.WarnContext(ctx, "failed to delete expired events", "err", err)
 		}
 	}
 }
 
-// prune deletes the days that are past retention, at most once a day; the caller holds writing, or is alone.
+// prune deletes expired days, at most once a day. The caller must hold writing or have exclusive access.
 func (s *Store) prune(ctx context.Context) error {
 	now, _ := s.clock.read()
 	if s.closed || s.pruned == dayOf(now) {
@@ -275,7 +273,7 @@ func (s *Store) prune(ctx context.Context) error {
 	return err
 }
 
-// expire deletes a tenant's events of before a day; the ledger stays as long as that of others.
+// expire deletes a tenant's events before day. Its ledger keeps the global retention.
 func (s *Store) expire(ctx context.Context, tenant fleet.TenantID, day time.Time) error {
 	shards, release := s.engine.shards(firstDay, dayOf(day.Add(-1)))
 	defer release()
@@ -293,7 +291,7 @@ func (s *Store) expire(ctx context.Context, tenant fleet.TenantID, day time.Time
 func decodeBody(body []byte) (fleet.Event, error) {
 	var ev fleet.Event
 	if err := json.Unmarshal(body, &ev); err != nil {
-		return fleet.Event{}, fleet.NewError(fleet.ErrCorrupt, "event", "stored event is damaged: %v", err)
+		return fleet.Event{}, fleet.NewError(fleet.ErrCorrupt, "event", "stored event is corrupt: %v", err)
 	}
 	return ev, nil
 }

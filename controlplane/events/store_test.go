@@ -45,8 +45,8 @@ func put(t testing.TB, s *events.Store, evs ...fleet.Event) {
 	}
 }
 
-func TestACrashLosesNothingThatWasPut(t *testing.T) {
-	// The files are copied while the store is open, as a killed process leaves them: with a WAL and no checkpoint.
+func TestStore_SurvivesCrash(t *testing.T) {
+	// Copying the files of an open store simulates a crash, with a WAL and no checkpoint.
 	dir, copied := t.TempDir(), t.TempDir()
 	s := openStore(t, dir)
 	for seq := range uint64(50) {
@@ -58,7 +58,7 @@ func TestACrashLosesNothingThatWasPut(t *testing.T) {
 	}
 	for _, n := range names {
 		if strings.HasSuffix(n.Name(), "-shm") {
-			continue // shared memory dies with the machine
+			continue // shared memory does not survive a crash
 		}
 		b, err := os.ReadFile(filepath.Join(dir, n.Name()))
 		if err != nil {
@@ -73,12 +73,12 @@ func TestACrashLosesNothingThatWasPut(t *testing.T) {
 	if err != nil || len(page.Events) != 50 {
 		t.Errorf("%d events, %v", len(page.Events), err)
 	}
-	if n, err := after.Through(t.Context(), "n1", "b1"); err != nil || n != 50 {
+	if n, err := after.Watermark(t.Context(), "n1", "b1"); err != nil || n != 50 {
 		t.Errorf("watermark %d, %v", n, err)
 	}
 }
 
-func TestSkippedNumbersCountForTheWatermark(t *testing.T) {
+func TestSkip_AdvancesWatermark(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	put(t, s, storetest.Event("n1", "b1", 10, "acme", 0))
 	for _, step := range []struct {
@@ -88,13 +88,13 @@ func TestSkippedNumbersCountForTheWatermark(t *testing.T) {
 		if err != nil || n != step.added {
 			t.Errorf("%+v: %d skipped, %v", step, n, err)
 		}
-		if got, err := s.Through(t.Context(), "n1", "b1"); err != nil || got != step.through {
+		if got, err := s.Watermark(t.Context(), "n1", "b1"); err != nil || got != step.through {
 			t.Errorf("%+v: watermark %d, %v", step, got, err)
 		}
 	}
 }
 
-func TestOldDaysAreDeletedAndTheirWatermarksKept(t *testing.T) {
+func TestPrune_KeepsWatermarks(t *testing.T) {
 	dir, now := t.TempDir(), storetest.Now
 	s := openStore(t, dir, func(o *events.Options) {
 		o.Retention = 48 * time.Hour
@@ -110,12 +110,12 @@ func TestOldDaysAreDeletedAndTheirWatermarksKept(t *testing.T) {
 	if files, _ := filepath.Glob(filepath.Join(dir, "2026-11-04*")); len(files) != 0 {
 		t.Errorf("still there: %v", files)
 	}
-	if n, err := s.Through(t.Context(), "n1", "b1"); err != nil || n != 3 {
+	if n, err := s.Watermark(t.Context(), "n1", "b1"); err != nil || n != 3 {
 		t.Errorf("watermark %d, %v", n, err)
 	}
 }
 
-func TestOldDaysAreDeletedWhileNoEventsCome(t *testing.T) {
+func TestRun_PrunesWhenIdle(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		s, err := events.Open(events.Options{Dir: dir, Retention: 48 * time.Hour})
@@ -140,7 +140,7 @@ func TestOldDaysAreDeletedWhileNoEventsCome(t *testing.T) {
 	})
 }
 
-func TestAGapIsShownAfterAMinuteAndForgottenWithItsNode(t *testing.T) {
+func TestStore_GapMetric(t *testing.T) {
 	tel, now := observability.Discard(), storetest.Now
 	s := openStore(t, t.TempDir(), func(o *events.Options) { o.Telemetry, o.Now = tel, func() time.Time { return now } })
 	gaps := func() string { return scrape(t, tel, "edgefleet_events_watermark_gaps") }
@@ -160,14 +160,14 @@ func TestAGapIsShownAfterAMinuteAndForgottenWithItsNode(t *testing.T) {
 	put(t, s, storetest.Event("n1", "b1", 4, "acme", 0))
 	now = now.Add(25 * time.Hour)
 	if got := gaps(); got != "0" {
-		t.Errorf("of a node that is gone: %s", got)
+		t.Errorf("after the gap expired: %s", got)
 	}
 	if diff := tel.Undeclared(); len(diff) != 0 {
 		t.Error(diff)
 	}
 }
 
-func TestASubscriberSeesNewEventsOnce(t *testing.T) {
+func TestSubscribe(t *testing.T) {
 	tel := observability.Discard()
 	s := openStore(t, t.TempDir(), func(o *events.Options) { o.Telemetry = tel })
 	put(t, s, storetest.Event("n1", "b1", 1, "acme", 0))
@@ -181,7 +181,7 @@ func TestASubscriberSeesNewEventsOnce(t *testing.T) {
 	cancel()
 	cancel()
 	if _, open := <-ch; open {
-		t.Error("cancelled and still open")
+		t.Error("channel is open after cancel")
 	}
 	var many []fleet.Event
 	for seq := range uint64(400) {
@@ -198,7 +198,7 @@ func TestASubscriberSeesNewEventsOnce(t *testing.T) {
 		<-other
 	}
 	if _, open := <-other; open {
-		t.Error("closed and still open")
+		t.Error("channel is open after Close")
 	}
 	late, cancel := s.Subscribe()
 	cancel()
@@ -207,7 +207,7 @@ func TestASubscriberSeesNewEventsOnce(t *testing.T) {
 	}
 }
 
-func TestAClosedStoreAndBadOptionsAreRefused(t *testing.T) {
+func TestStore_ClosedAndInvalidOptions(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -237,13 +237,13 @@ func BenchmarkPut(b *testing.B) {
 	b.ReportMetric(float64(seq)/b.Elapsed().Seconds(), "events/s")
 }
 
-func TestATenantMayKeepItsEventsForLess(t *testing.T) {
+func TestPrune_TenantRetention(t *testing.T) {
 	dir := t.TempDir()
-	expires(t, func(o *events.Options) { o.Dir = dir })
+	checkTenantRetention(t, func(o *events.Options) { o.Dir = dir })
 }
 
-// expires checks a store that gives one of two tenants two days.
-func expires(t *testing.T, where func(*events.Options)) {
+// checkTenantRetention checks a two-day retention for one of two tenants.
+func checkTenantRetention(t *testing.T, where func(*events.Options)) {
 	t.Helper()
 	s := openStore(t, "", where, func(o *events.Options) {
 		o.Days = func() map[fleet.TenantID]int { return map[fleet.TenantID]int{"acme": 2} }
@@ -253,7 +253,7 @@ func expires(t *testing.T, where func(*events.Options)) {
 			put(t, s, storetest.Event("n1", "b1", uint64(i)*5+day+1, tenant, time.Duration(day)*24*time.Hour))
 		}
 	}
-	// They are looked at once a day; another store of the same is a member that starts.
+	// Pruning runs once a day, so reopen the store on the next day.
 	now := storetest.Now.Add(24 * time.Hour)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

@@ -11,42 +11,42 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Stream is the name of the JetStream stream of events.
+// Stream is the name of the JetStream event stream.
 const Stream = "EVENTS"
 
-// maxReplicas bounds the copies of the stream: it is only a buffer.
+// maxReplicas limits the replicas of the stream, because it is only a buffer.
 const maxReplicas = 3
 
-// duplicateWindow is shorter than the time after which a node sends again: a resend must reach the members, because it is
-// how an acknowledgement that was lost comes again. The store recognises duplicates at any distance.
+// duplicateWindow is shorter than the nodes' resend interval. A resend must reach the members to recover a lost
+// acknowledgment, and the store deduplicates anyway.
 const duplicateWindow = 2 * time.Second
 
 func streamConfig(replicas int) jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name:        Stream,
-		Description: "Attack events on their way from nodes to members; nodes send again what is lost here.",
+		Description: "Attack events in transit from nodes to members. Nodes resend lost events.",
 		Subjects:    []string{fleet.NodeID("*").EventSubject()},
 		Retention:   jetstream.LimitsPolicy,
 		Discard:     jetstream.DiscardOld,
 		MaxAge:      time.Hour,
 		MaxBytes:    1 << 30,
-		MaxMsgSize:  fleet.MaxEventBytes + 1<<10, // headers count
+		MaxMsgSize:  fleet.MaxEventBytes + 1<<10, // allow for headers
 		Storage:     jetstream.FileStorage,
 		Duplicates:  duplicateWindow,
 		Replicas:    max(1, min(replicas, maxReplicas)),
 	}
 }
 
-// EnsureStream creates the stream of events with that many replicas (3 at most), or brings it to this configuration.
+// EnsureStream creates or updates the event stream with the given number of replicas, at most 3.
 func EnsureStream(ctx context.Context, js jetstream.JetStream, replicas int) error {
 	if _, err := js.CreateOrUpdateStream(ctx, streamConfig(replicas)); err != nil {
-		return fmt.Errorf("ensure stream of events: %w", err)
+		return fmt.Errorf("ensure event stream: %w", err)
 	}
 	return nil
 }
 
-// ensureStream leaves an existing stream alone, except that it adds replicas when there are members for them. A stream
-// that is missing is made with fewer replicas rather than not at all: a copy is worth less than events that flow.
+// ensureStream creates a missing stream, and adds replicas to an existing stream when members are available. It falls
+// back to a single replica, because delivering events matters more than redundancy.
 func ensureStream(ctx context.Context, js jetstream.JetStream, replicas int) error {
 	want := streamConfig(replicas).Replicas
 	st, err := js.Stream(ctx, Stream)
@@ -57,10 +57,10 @@ func ensureStream(ctx context.Context, js jetstream.JetStream, replicas int) err
 		return err
 	}
 	if err != nil {
-		return fmt.Errorf("look for stream of events: %w", err)
+		return fmt.Errorf("look up event stream: %w", err)
 	}
 	if st.CachedInfo().Config.Replicas < want {
-		// It works with fewer; the next look tries again.
+		// Best effort: the next check retries.
 		_ = EnsureStream(ctx, js, want)
 	}
 	return nil

@@ -9,11 +9,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxSuspectEvents bounds the events of one address that are read to tell different payloads apart.
+// maxSuspectEvents limits the events read per address to count distinct values.
 const maxSuspectEvents = 2_000
 
-// Suspects are the addresses whose events reach the threshold of a trigger by now, those with the most events first, at most
-// MaxLimit.
+// Suspects returns up to MaxLimit addresses that reach a trigger's threshold at now, most hits first.
 func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.TriggerSpec, now time.Time) ([]fleet.Suspect, error) {
 	where := []Condition{{Field: "type", Op: "in", Values: texts(countedTypes(t))}}
 	if len(t.Hosts) > 0 {
@@ -35,7 +34,7 @@ func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.Tri
 		}
 		n := int(hits)
 		if t.Count != fleet.CountHits {
-			if n, err = s.different(ctx, tenant, address, t, now); err != nil {
+			if n, err = s.countDistinct(ctx, tenant, address, t, now); err != nil {
 				return nil, err
 			}
 		}
@@ -46,8 +45,8 @@ func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.Tri
 	return out, nil
 }
 
-// countedTypes are the types of events that a trigger counts. Two count only if it asks for them: else who is on a list would stay there, and
-// a broken page would have its visitors listed.
+// countedTypes returns the attack types that a trigger counts. Two types are opt-in: blocked sources would keep a
+// listed address listed, and information leaks would list the clients of a broken page.
 func countedTypes(t fleet.TriggerSpec) []fleet.AttackType {
 	if len(t.AttackTypes) > 0 {
 		return t.AttackTypes
@@ -63,8 +62,8 @@ func texts[T ~string](list []T) []string {
 	return out
 }
 
-// different counts payloads or attack types of one address, up to the threshold.
-func (s *Store) different(ctx context.Context, tenant fleet.TenantID, address string, t fleet.TriggerSpec, now time.Time) (int, error) {
+// countDistinct counts an address's distinct payloads or attack types, stopping at the threshold.
+func (s *Store) countDistinct(ctx context.Context, tenant fleet.TenantID, address string, t fleet.TriggerSpec, now time.Time) (int, error) {
 	seen, types := map[string]bool{}, countedTypes(t)
 	q := Query{Tenant: tenant, Client: address, Since: now.Add(-t.Window()), Limit: MaxLimit}
 	for read := 0; read < maxSuspectEvents && len(seen) < t.Threshold; read += MaxLimit {

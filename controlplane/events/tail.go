@@ -10,25 +10,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// tailLength bounds what one subscriber may be behind.
+// tailLength is the buffer size of a subscription.
 const tailLength = 256
 
-// tail hands newly stored events to subscribers.
+// tail publishes newly stored events to subscribers.
 type tail struct {
 	skipped metric.Int64Counter
 
 	mu     sync.Mutex
 	closed bool
 	subs   []chan fleet.Event
-	// recent are the last events that unseen let through, order their order.
+	// recent holds the IDs recently returned by unseen, and order their insertion order.
 	recent map[fleet.EventID]bool
 	order  []fleet.EventID
 }
 
-// maxRecent bounds the events that a tail remembers.
+// maxRecent limits the IDs retained for deduplication.
 const maxRecent = 8192
 
-// unseen returns the events that it has not returned lately.
+// unseen filters out the events that it returned recently.
 func (t *tail) unseen(evs []fleet.Event) (unseen []fleet.Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -49,9 +49,9 @@ func (t *tail) unseen(evs []fleet.Event) (unseen []fleet.Event) {
 	return unseen
 }
 
-// Subscribe returns a channel of the events of all tenants that are stored from now on; cancel ends it and closes the
-// channel, as Close does. The channel of a subscriber that is too slow is closed too, and what it misses is counted: it
-// reads the store from where it was.
+// Subscribe returns a channel of newly stored events of all tenants, and a function that cancels the subscription. The
+// channel is closed on cancellation, on Close, and if the subscriber falls behind. A slow subscriber must catch up from
+// the store.
 func (s *Store) Subscribe() (<-chan fleet.Event, func()) {
 	return s.tail.subscribe()
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/events/storetest"
 )
 
-// alter changes the file of today while no store has it open.
+// alter runs statements on today's file while the store is closed.
 func alter(t *testing.T, dir, statements string) {
 	t.Helper()
 	db, err := sql.Open("sqlite", filepath.Join(dir, storetest.Now.UTC().Format(time.DateOnly)+".events.db"))
@@ -24,7 +24,7 @@ func alter(t *testing.T, dir, statements string) {
 	}
 }
 
-func TestADayOfAnEarlierBuildTakesEvents(t *testing.T) {
+func TestOpen_UpgradesDayFile(t *testing.T) {
 	dir := t.TempDir()
 	old := openStore(t, dir)
 	put(t, old, storetest.Event("n1", "b1", 1, "acme", 0))
@@ -39,7 +39,7 @@ func TestADayOfAnEarlierBuildTakesEvents(t *testing.T) {
 	}
 }
 
-func TestTheAuditSeesMoreAccountsThanAQueryMayReturn(t *testing.T) {
+func TestCheckLedger_BeyondQueryLimit(t *testing.T) {
 	dir := t.TempDir()
 	first := openStore(t, dir)
 	put(t, first, storetest.Event("n1", "b1", 1, "acme", 0))
@@ -48,7 +48,7 @@ func TestTheAuditSeesMoreAccountsThanAQueryMayReturn(t *testing.T) {
 	}
 	alter(t, dir, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50001)
 		INSERT INTO ledger (day, tenant, node, boot, stored, sampled, base, total, last) SELECT '`+storetest.Now.UTC().Format(time.DateOnly)+`', 't' || i, 'n2', 'b', 2, 0, 0, 1, 1 FROM n`)
-	if n := openStore(t, dir).Audit(t.Context()); n < 50001 {
+	if n := openStore(t, dir).CheckLedger(t.Context()); n < 50001 {
 		t.Errorf("%d hits are unaccounted for", n)
 	}
 }

@@ -1,4 +1,4 @@
--- The hits of each attack within one UTC day; what belongs together over midnight is joined when it is read.
+-- The hits of each attack within one UTC day; fragments that span midnight are joined on read.
 CREATE TABLE attacks (
 	grp       text COLLATE "C" NOT NULL,
 	day       text COLLATE "C" NOT NULL,

@@ -1,7 +1,7 @@
--- How many hits an event stands for.
+-- The number of hits that an event represents.
 ALTER TABLE events ADD COLUMN hits bigint NOT NULL DEFAULT 1;
 
--- What the events of each node's boot say of a tenant's hits of a UTC day, together, and the node's own account of them.
+-- Hit counts per tenant, node boot and UTC day: summed from events, and as counted by the node.
 CREATE TABLE ledger (
 	day     text COLLATE "C" NOT NULL,
 	tenant  text COLLATE "C" NOT NULL,

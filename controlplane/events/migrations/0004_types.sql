@@ -1,2 +1,2 @@
--- A page of a tenant's hits of one type, though most are of others.
+-- Speeds up queries for a rare attack type within a tenant's events.
 CREATE INDEX events_type ON events (tenant, type, time, id);

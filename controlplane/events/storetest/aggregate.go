@@ -12,8 +12,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// counts puts 240 events over 60 hours: 6 paths, 3 client addresses, every third monitored.
-func counts(t *testing.T, s Store) {
+// putAggregateEvents stores 240 events over 60 hours with 6 paths and 3 client addresses. Every third event is
+// monitored.
+func putAggregateEvents(t *testing.T, s Store) {
 	t.Helper()
 	var evs []fleet.Event
 	for i := range uint64(240) {
@@ -28,7 +29,7 @@ func counts(t *testing.T, s Store) {
 	must(t, s.Put(t.Context(), append(evs, Event("n1", "b2", 1, "globex", 0))))
 }
 
-// aggregate reads all pages of what a asks of the tenant acme.
+// aggregate returns all pages of a for the tenant acme.
 func aggregate(t *testing.T, s Store, a events.Aggregation) (rows []map[string]any) {
 	t.Helper()
 	a.Tenant = "acme"
@@ -40,13 +41,13 @@ func aggregate(t *testing.T, s Store, a events.Aggregation) (rows []map[string]a
 		}
 		a.Cursor = p.Next
 	}
-	t.Fatal("the pages do not end")
+	t.Fatal("pagination does not end")
 	return nil
 }
 
 func testAggregate(t *testing.T, open Open) {
 	s := closing(t, open(t, t.TempDir()))
-	counts(t, s)
+	putAggregateEvents(t, s)
 	since := Now.Add(-60 * time.Hour)
 	n := func(v int) int64 { return int64(v) }
 	for name, tc := range map[string]struct {
@@ -56,7 +57,7 @@ func testAggregate(t *testing.T, open Open) {
 		"one number":              {events.Aggregation{Since: since}, []map[string]any{{"count": n(240)}}},
 		"the last day by default": {events.Aggregation{Select: []string{"count", "blocked"}}, []map[string]any{{"count": n(96), "blocked": n(64)}}},
 		"nothing":                 {events.Aggregation{Since: Now.Add(-100 * time.Hour), Until: since.Add(-time.Hour)}, nil},
-		"groups by a number, the larger first": {
+		"numeric group descending": {
 			events.Aggregation{Since: since, GroupBy: []string{"response_status"}, OrderBy: []events.Order{{By: "response_status", Desc: true}}},
 			[]map[string]any{{"response_status": n(403), "count": n(160)}, {"response_status": n(99), "count": n(80)}},
 		},
@@ -69,7 +70,7 @@ func testAggregate(t *testing.T, open Open) {
 			}},
 			[]map[string]any{{"path": "/1", "client_ip": "192.0.2.1", "count": n(40)}},
 		},
-		"a prefix is no pattern": {events.Aggregation{Since: since, Where: []events.Condition{{Field: "path", Op: "prefix", Values: []string{"%"}}}}, nil},
+		"prefix is literal": {events.Aggregation{Since: since, Where: []events.Condition{{Field: "path", Op: "prefix", Values: []string{"%"}}}}, nil},
 		"days, with the first and last": {
 			events.Aggregation{Since: since, GroupBy: []string{"day"}, Select: []string{"count", "first", "last"}},
 			[]map[string]any{
@@ -86,18 +87,18 @@ func testAggregate(t *testing.T, open Open) {
 		}
 		tc.a.Limit = 1
 		if diff := cmp.Diff(tc.want, aggregate(t, s, tc.a)); diff != "" {
-			t.Errorf("%s, one a page: %s", name, diff)
+			t.Errorf("%s, with limit 1: %s", name, diff)
 		}
 	}
-	testAggregateRefusals(t, s)
+	testAggregateInvalid(t, s)
 }
 
 func day(d int) time.Time { return time.Date(2026, 11, d, 0, 0, 0, 0, time.UTC) }
 
-// at is the time of the i-th event of counts.
+// at returns the time of event i of putAggregateEvents.
 func at(i int) time.Time { return Now.Add(-time.Duration(i) * 15 * time.Minute) }
 
-func testAggregateRefusals(t *testing.T, s Store) {
+func testAggregateInvalid(t *testing.T, s Store) {
 	t.Helper()
 	paged := events.Aggregation{Tenant: "acme", GroupBy: []string{"path"}, Limit: 2}
 	p, err := s.Aggregate(t.Context(), paged)
@@ -106,17 +107,17 @@ func testAggregateRefusals(t *testing.T, s Store) {
 		a     events.Aggregation
 		field string
 	}{
-		"a measure that is none":        {events.Aggregation{Select: []string{"sum(body)"}}, "select"},
-		"a field that is none":          {events.Aggregation{GroupBy: []string{"body"}}, "group_by"},
-		"a field twice":                 {events.Aggregation{GroupBy: []string{"path", "path"}}, "group_by"},
-		"an order of what is not there": {events.Aggregation{OrderBy: []events.Order{{By: "path"}}}, "order_by"},
-		"a comparison that is none":     {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "like", Values: []string{"x"}}}}, "where"},
-		"no values":                     {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "in"}}}, "where"},
-		"a status that is no number":    {events.Aggregation{Where: []events.Condition{{Field: "response_status", Op: "eq", Values: []string{"x"}}}}, "where"},
-		"too large a page":              {events.Aggregation{Limit: 101}, "limit"},
-		"a time range of nothing":       {events.Aggregation{Since: Now, Until: Now}, "time_range"},
-		"a cursor that is none":         {events.Aggregation{Cursor: "x"}, "cursor"},
-		"a cursor of something else":    {events.Aggregation{GroupBy: []string{"host"}, Limit: 2, Cursor: p.Next}, "cursor"},
+		"unknown measure":          {events.Aggregation{Select: []string{"sum(body)"}}, "select"},
+		"unknown field":            {events.Aggregation{GroupBy: []string{"body"}}, "group_by"},
+		"duplicate field":          {events.Aggregation{GroupBy: []string{"path", "path"}}, "group_by"},
+		"order by ungrouped field": {events.Aggregation{OrderBy: []events.Order{{By: "path"}}}, "order_by"},
+		"unknown operator":         {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "like", Values: []string{"x"}}}}, "where"},
+		"no values":                {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "in"}}}, "where"},
+		"non-numeric status":       {events.Aggregation{Where: []events.Condition{{Field: "response_status", Op: "eq", Values: []string{"x"}}}}, "where"},
+		"limit too high":           {events.Aggregation{Limit: 101}, "limit"},
+		"empty time range":         {events.Aggregation{Since: Now, Until: Now}, "time_range"},
+		"malformed cursor":         {events.Aggregation{Cursor: "x"}, "cursor"},
+		"cursor of another query":  {events.Aggregation{GroupBy: []string{"host"}, Limit: 2, Cursor: p.Next}, "cursor"},
 	} {
 		tc.a.Tenant = "acme"
 		if _, err := s.Aggregate(t.Context(), tc.a); !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != tc.field {

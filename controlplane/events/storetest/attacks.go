@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hits are those of three parameters over three days, some of them over midnight.
+// hits returns events for three parameters over three days, some spanning midnight.
 func hits() (evs []fleet.Event) {
 	seq := uint64(0)
 	add := func(parameter string, ages ...time.Duration) {
@@ -48,7 +48,7 @@ func attacks(t *testing.T, s Store, q events.AttackQuery) (all []fleet.Attack) {
 		}
 		q.Cursor = p.Next
 	}
-	t.Fatal("the pages do not end")
+	t.Fatal("pagination does not end")
 	return nil
 }
 
@@ -59,7 +59,7 @@ func testAttacks(t *testing.T, open Open) {
 		evs := hits()
 		r := rand.New(rand.NewPCG(seed, seed))
 		r.Shuffle(len(evs), func(i, j int) { evs[i], evs[j] = evs[j], evs[i] })
-		for len(evs) > 0 { // in batches of any size, some of them twice
+		for len(evs) > 0 { // random batches with duplicates
 			n := min(len(evs), 1+r.IntN(20))
 			must(t, s.Put(t.Context(), evs[:n]))
 			must(t, s.Put(t.Context(), evs[:r.IntN(n)]))
@@ -79,18 +79,18 @@ func testAttacks(t *testing.T, open Open) {
 
 func checkAttacks(t *testing.T, got []fleet.Attack) {
 	t.Helper()
-	var said []string
+	var summaries []string
 	for _, a := range got {
-		said = append(said, fmt.Sprintf("%s %d %d %s", a.Parameter, a.Hits, a.Blocked, a.Last.Sub(a.First)))
+		summaries = append(summaries, fmt.Sprintf("%s %d %d %s", a.Parameter, a.Hits, a.Blocked, a.Last.Sub(a.First)))
 	}
-	// Newest last hit first; those of the same moment by their group.
+	// Attacks are ordered by last hit, newest first, and then by group.
 	want := map[string]bool{"q 60 30 49h10m0s": true, "id 2 1 1m0s": true, "id 2 1 1h0m0s": true, "id 1 1 0s": true, " 1 0 0s": true}
-	if len(said) != len(want) {
-		t.Fatalf("%q", said)
+	if len(summaries) != len(want) {
+		t.Fatalf("%q", summaries)
 	}
-	for i, line := range said {
+	for i, line := range summaries {
 		if !want[line] {
-			t.Errorf("%q is not an attack that was made", line)
+			t.Errorf("unexpected attack %q", line)
 		}
 		if i > 0 && got[i].Last.After(got[i-1].Last) {
 			t.Errorf("%q is out of order", line)
@@ -98,7 +98,7 @@ func checkAttacks(t *testing.T, got []fleet.Attack) {
 	}
 }
 
-// checkHits looks the attacks up, and the hits of each.
+// checkHits looks up each attack and its hits.
 func checkHits(t *testing.T, s Store, all []fleet.Attack) {
 	t.Helper()
 	for _, a := range all {
@@ -126,7 +126,7 @@ func checkHits(t *testing.T, s Store, all []fleet.Attack) {
 		}
 	}
 	if _, err := s.Attack(t.Context(), "acme", "nonsense"); !errors.Is(err, fleet.ErrNotFound) {
-		t.Errorf("an id that is none: %v", err)
+		t.Errorf("malformed ID: %v", err)
 	}
 	if got := attacks(t, s, events.AttackQuery{Type: "xss"}); len(got) != 0 {
 		t.Errorf("of another type: %v", got)

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// counted is an event that stands for more, with the node's running account.
+// counted returns an event with sampled and dropped hits and the node's running count.
 func counted(seq uint64, age time.Duration, sampled, total uint64, dropped map[string]uint64) fleet.Event {
 	ev := Event("n1", "b1", seq, "acme", age)
 	ev.SampledCount, ev.DetectedTotal, ev.Dropped = sampled, total, dropped
@@ -41,7 +41,7 @@ func testLedger(t *testing.T, open Open) {
 	want("nothing", events.LedgerQuery{})
 	const yesterday = 11 * time.Minute
 	first := []fleet.Event{counted(1, yesterday, 0, 1, nil), counted(2, 0, 0, 1, nil), counted(3, 0, 7, 12, map[string]uint64{"disk": 3})}
-	for range 3 { // however often they come
+	for range 3 { // duplicates count once
 		must(t, s.Put(t.Context(), first))
 	}
 	acme := fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true}
@@ -49,33 +49,33 @@ func testLedger(t *testing.T, open Open) {
 	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true})
 	want("another tenant", events.LedgerQuery{Tenant: "globex"})
 
-	// The node has more that did not arrive.
+	// The node reports hits that have not arrived.
 	s.Report(fleet.Report{Node: "n1", Spooled: []fleet.SpoolTotal{{Boot: "b1", Tenant: "acme", Day: Now.Format(time.DateOnly), Detected: 15}}})
 	waiting := acme
 	waiting.Detected, waiting.Spooled = 16, 3
-	want("three wait at the node", events.LedgerQuery{}, waiting)
+	want("three spooled", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(6, 0, 0, 15, nil)}))
 	waiting.Stored, waiting.Spooled = 4, 2
-	want("one overtook two", events.LedgerQuery{}, waiting)
+	want("out of order", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(4, 0, 0, 13, nil)}))
 	s.Report(fleet.Report{Node: "n1"})
 	waiting.Stored, waiting.Spooled = 5, 1
-	want("one is on its way", events.LedgerQuery{Node: "n1"}, waiting)
+	want("one in flight", events.LedgerQuery{Node: "n1"}, waiting)
 
-	// Its number is passed without it.
+	// Its sequence number is skipped.
 	_, err := s.Skip(t.Context(), events.Span{Node: "n1", Boot: "b1", From: 5, To: 5})
 	must(t, err)
 	waiting.Spooled, waiting.Missing, waiting.Balanced = 0, 1, false
-	want("one is lost without a reason", events.LedgerQuery{}, waiting)
+	want("one missing", events.LedgerQuery{}, waiting)
 	must(t, s.Close())
 	s = closing(t, open(t, dir))
 	want("opened again", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(5, 0, 0, 14, nil)}))
 	waiting.Stored, waiting.Missing, waiting.Balanced = 6, 0, true
-	want("it came after all", events.LedgerQuery{}, waiting)
+	want("late arrival", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(7, 0, 0, 15, nil)}))
 	waiting.Stored, waiting.Surplus, waiting.Balanced = 7, 1, false
-	want("more than the node counted", events.LedgerQuery{}, waiting)
+	want("surplus", events.LedgerQuery{}, waiting)
 }
 
 func testHits(t *testing.T, open Open) {

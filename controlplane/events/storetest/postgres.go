@@ -24,22 +24,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// Postgres is a real PostgreSQL on loopback with files of its own; it can be killed and started again.
+// Postgres is a temporary PostgreSQL server on loopback that can be killed and restarted.
 type Postgres struct {
-	bin, dir string
-	port     int
-	as       *syscall.Credential
-	log      bytes.Buffer
+	bin, dir   string
+	port       int
+	credential *syscall.Credential
+	log        bytes.Buffer
 
 	mu  sync.Mutex
 	cmd *exec.Cmd
 	dbs map[string]string
 }
 
-// password has the characters that connection strings get wrong.
+// password contains characters that need escaping in a connection string.
 const password = "p@ss:w/rd%'"
 
-// StartPostgres starts a server; see testenv.Peer for what happens when PostgreSQL is not installed.
+// StartPostgres starts a server. See testenv.Peer for the behavior if PostgreSQL is not installed.
 func StartPostgres(t testing.TB) *Postgres {
 	t.Helper()
 	installed, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
@@ -48,7 +48,7 @@ func StartPostgres(t testing.TB) *Postgres {
 	}
 	slices.Reverse(installed) // newest version first
 	p := &Postgres{bin: filepath.Dir(testenv.Peer(t, append(installed, "initdb")...)), dbs: map[string]string{}}
-	if p.dir, err = os.MkdirTemp("", "postgres-"); err != nil { //nolint:usetesting // root's are closed to the account that the server must run as
+	if p.dir, err = os.MkdirTemp("", "postgres-"); err != nil { //nolint:usetesting // the server's account cannot access root's test directory
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(p.dir) })
@@ -57,8 +57,8 @@ func StartPostgres(t testing.TB) *Postgres {
 		t.Fatal(err)
 	}
 	if os.Geteuid() == 0 {
-		p.as = account(t)
-		if err := errors.Join(os.Chown(p.dir, int(p.as.Uid), int(p.as.Gid)), os.Chown(pwfile, int(p.as.Uid), int(p.as.Gid))); err != nil {
+		p.credential = account(t)
+		if err := errors.Join(os.Chown(p.dir, int(p.credential.Uid), int(p.credential.Gid)), os.Chown(pwfile, int(p.credential.Uid), int(p.credential.Gid))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -72,7 +72,7 @@ func StartPostgres(t testing.TB) *Postgres {
 	return p
 }
 
-// account is one that the server may run as; it refuses root.
+// account returns an unprivileged account, because the server does not run as root.
 func account(t testing.TB) *syscall.Credential {
 	t.Helper()
 	for _, name := range []string{"postgres", "nobody"} {
@@ -104,11 +104,11 @@ func (p *Postgres) data() string { return filepath.Join(p.dir, "data") }
 func (p *Postgres) command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(p.bin, name), args...)
 	cmd.Dir = p.dir
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.as}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.credential}
 	return cmd
 }
 
-// Start starts the server again, on the same port and files, and waits until it answers.
+// Start starts the server on the same port and files, and waits until it accepts connections.
 func (p *Postgres) Start(t testing.TB) {
 	t.Helper()
 	p.mu.Lock()
@@ -133,12 +133,12 @@ func (p *Postgres) Start(t testing.TB) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("PostgreSQL does not answer within a minute: %v", err)
+			t.Fatalf("PostgreSQL is not ready after a minute: %v", err)
 		}
 	}
 }
 
-// Kill ends the server as a crash does.
+// Kill stops the server without a clean shutdown.
 func (p *Postgres) Kill() { p.stop(syscall.SIGQUIT) }
 
 func (p *Postgres) stop(sig syscall.Signal) {
@@ -168,7 +168,7 @@ func (p *Postgres) dsn(database string) string {
 	}).String()
 }
 
-// DSN returns the connection string of the database that stands for dir, made if need be.
+// DSN returns the connection string of the database for dir, creating it if needed.
 func (p *Postgres) DSN(t testing.TB, dir string) string {
 	t.Helper()
 	p.mu.Lock()

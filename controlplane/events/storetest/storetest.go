@@ -1,7 +1,6 @@
-// Package storetest is the conformance suite of event stores: every engine must pass it.
+// Package storetest is the conformance suite that every event store engine must pass.
 //
-// It owns no store. It needs only a function that opens one on a directory, and opens the same directory again to check
-// what survived.
+// The suite takes a function that opens a store in a directory. It reopens directories to check durability.
 package storetest
 
 import (
@@ -17,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Store is what the suite asks of a store; package events documents the methods.
+// Store is the interface under test. Package events documents the methods.
 type Store interface {
 	Put(ctx context.Context, evs []fleet.Event) error
 	Query(ctx context.Context, q events.Query) (events.Page, error)
@@ -26,23 +25,23 @@ type Store interface {
 	Aggregate(ctx context.Context, a events.Aggregation) (events.AggregatePage, error)
 	Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.TriggerSpec, now time.Time) ([]fleet.Suspect, error)
 	Attack(ctx context.Context, tenant fleet.TenantID, id fleet.AttackID) (fleet.Attack, error)
-	Through(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
+	Watermark(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
 	Skip(ctx context.Context, spans ...events.Span) (uint64, error)
 	Report(r fleet.Report)
 	Ledger(ctx context.Context, q events.LedgerQuery) ([]fleet.EventLedger, error)
 	Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
-	Places(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
+	Positions(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
 	At(ctx context.Context, places []events.Position) ([]fleet.Event, error)
 	Close() error
 }
 
-// Open opens the store in dir with a clock that stands at Now.
+// Open opens the store in dir with its clock fixed at Now.
 type Open func(t *testing.T, dir string) Store
 
 // Now is the time of the suite's clock: ten minutes after a UTC midnight.
 var Now = time.Date(2026, 11, 5, 0, 10, 0, 0, time.UTC)
 
-// Event returns the event with a sequence number of a tenant; it happened age before Now.
+// Event returns a test event that occurred age before Now.
 func Event(node fleet.NodeID, boot string, seq uint64, tenant fleet.TenantID, age time.Duration) fleet.Event {
 	return fleet.Event{
 		ID: fleet.NewEventID(node, boot, seq), NodeID: node, Boot: boot, Seq: seq, Time: Now.Add(-age),
@@ -58,22 +57,22 @@ func Event(node fleet.NodeID, boot string, seq uint64, tenant fleet.TenantID, ag
 // Run runs the suite.
 func Run(t *testing.T, open Open) {
 	for name, test := range map[string]func(*testing.T, Open){
-		"an event is returned as it was put":                testRoundTrip,
-		"an event that is put again changes nothing":        testIdempotence,
-		"pages follow each other over days, in both orders": testPages,
-		"a page stays the same while newer events arrive":   testPagesWhileWriting,
-		"filters select":                                         testFilters,
-		"a tenant sees its own events only":                      testTenants,
-		"the watermark stops at a gap and moves when it is full": testThrough,
-		"everything is there after the store is opened again":    testReopen,
-		"what cannot be asked is refused with the field":         testRefusals,
-		"events that are not valid are refused":                  testInvalid,
-		"hits make the same attacks in whatever order they come": testAttacks,
-		"events are counted by what they have in common":         testAggregate,
-		"hits that were only counted count":                      testHits,
-		"the ledger balances, or says by how much it does not":   testLedger,
-		"addresses that reach a threshold are found":             testSuspects,
-		"events are found by their places":                       testPlaces,
+		"round trip":               testRoundTrip,
+		"idempotent put":           testIdempotence,
+		"pagination":               testPages,
+		"pagination during writes": testPagesWhileWriting,
+		"filters":                  testFilters,
+		"tenant isolation":         testTenants,
+		"watermark":                testWatermark,
+		"reopen":                   testReopen,
+		"invalid queries":          testInvalidQueries,
+		"invalid events":           testInvalid,
+		"attacks":                  testAttacks,
+		"aggregation":              testAggregate,
+		"sampled hits":             testHits,
+		"ledger":                   testLedger,
+		"suspects":                 testSuspects,
+		"positions":                testPositions,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, open) })
 	}
@@ -108,7 +107,7 @@ func all(t *testing.T, s Store, q events.Query) (ids []fleet.EventID) {
 			return ids
 		}
 	}
-	t.Fatal("the pages do not end")
+	t.Fatal("pagination does not end")
 	return nil
 }
 
@@ -149,7 +148,7 @@ func testIdempotence(t *testing.T, open Open) {
 	}
 }
 
-// spread returns events over four days, two of each at the same moment, newest first.
+// spread returns events over four days, in pairs with equal times, newest first.
 func spread() (evs []fleet.Event) {
 	seq := uint64(100)
 	for hour := range 40 {
@@ -225,8 +224,8 @@ func testFilters(t *testing.T, open Open) {
 		"status":         {events.Query{Status: fleet.Monitored}, 8},
 		"host":           {events.Query{Host: "shop.example.com"}, 6},
 		"all together":   {events.Query{Type: fleet.AttackXSS, Status: fleet.Monitored, Host: "shop.example.com", Tenant: "acme"}, 2},
-		"nobody's type":  {events.Query{Type: "' OR 1=1 --"}, 0},
-		"nobody's host":  {events.Query{Host: "%"}, 0},
+		"unknown type":   {events.Query{Type: "' OR 1=1 --"}, 0},
+		"unknown host":   {events.Query{Host: "%"}, 0},
 		"since":          {events.Query{Since: Now.Add(-time.Hour)}, 2},
 		"until excluded": {events.Query{Until: Now}, 23},
 		"empty range":    {events.Query{Since: Now.Add(time.Hour)}, 0},
@@ -240,44 +239,44 @@ func testFilters(t *testing.T, open Open) {
 
 func testTenants(t *testing.T, open Open) {
 	s := closing(t, open(t, t.TempDir()))
-	mine, theirs := Event("n1", "b1", 1, "acme", 0), Event("n1", "b1", 2, "globex", 0)
-	must(t, s.Put(t.Context(), []fleet.Event{mine, theirs}))
-	if diff := cmp.Diff([]fleet.EventID{mine.ID}, all(t, s, events.Query{Tenant: "acme"})); diff != "" {
+	own, other := Event("n1", "b1", 1, "acme", 0), Event("n1", "b1", 2, "globex", 0)
+	must(t, s.Put(t.Context(), []fleet.Event{own, other}))
+	if diff := cmp.Diff([]fleet.EventID{own.ID}, all(t, s, events.Query{Tenant: "acme"})); diff != "" {
 		t.Error(diff)
 	}
-	if got := all(t, s, events.Query{Tenant: "acme", Host: theirs.Host}); len(got) != 0 {
+	if got := all(t, s, events.Query{Tenant: "acme", Host: other.Host}); len(got) != 0 {
 		t.Errorf("another tenant's host: %v", got)
 	}
 	if got := all(t, s, events.Query{}); len(got) != 2 {
 		t.Errorf("operator: %v", got)
 	}
-	_, err := s.Get(t.Context(), "acme", theirs.ID)
+	_, err := s.Get(t.Context(), "acme", other.ID)
 	_, absent := s.Get(t.Context(), "acme", "n1:b1:3")
 	if !errors.Is(err, fleet.ErrNotFound) || !errors.Is(absent, fleet.ErrNotFound) {
-		t.Errorf("another tenant's event: %v; one that is not there: %v", err, absent)
+		t.Errorf("another tenant's event: %v; missing event: %v", err, absent)
 	}
-	if _, err := s.Get(t.Context(), "", theirs.ID); err != nil {
+	if _, err := s.Get(t.Context(), "", other.ID); err != nil {
 		t.Errorf("operator: %v", err)
 	}
 	if _, err := s.Get(t.Context(), "acme", "nonsense"); !errors.Is(err, fleet.ErrNotFound) {
-		t.Errorf("an id that is none: %v", err)
+		t.Errorf("malformed ID: %v", err)
 	}
 }
 
-func testThrough(t *testing.T, open Open) {
+func testWatermark(t *testing.T, open Open) {
 	s := closing(t, open(t, t.TempDir()))
 	put := func(node fleet.NodeID, boot string, seqs ...uint64) {
 		t.Helper()
 		var evs []fleet.Event
 		for _, seq := range seqs {
-			// Neighbours in sequence may be of different tenants and days.
+			// Consecutive events may belong to different tenants and days.
 			evs = append(evs, Event(node, boot, seq, fleet.TenantID(fmt.Sprintf("t%d", seq%3)), time.Duration(seq%5)*24*time.Hour))
 		}
 		must(t, s.Put(t.Context(), evs))
 	}
 	want := func(node fleet.NodeID, boot string, through uint64) {
 		t.Helper()
-		if got, err := s.Through(t.Context(), node, boot); err != nil || got != through {
+		if got, err := s.Watermark(t.Context(), node, boot); err != nil || got != through {
 			t.Fatalf("%s %s: %d, %v; want %d", node, boot, got, err, through)
 		}
 	}
@@ -312,12 +311,12 @@ func testReopen(t *testing.T, open Open) {
 		t.Errorf("%d events", len(got))
 	}
 	must(t, s.Put(t.Context(), []fleet.Event{Event("n2", "b1", 2, "acme", 0)}))
-	if got, err := s.Through(t.Context(), "n2", "b1"); err != nil || got != 3 {
+	if got, err := s.Watermark(t.Context(), "n2", "b1"); err != nil || got != 3 {
 		t.Errorf("watermark %d, %v", got, err)
 	}
 }
 
-func testRefusals(t *testing.T, open Open) {
+func testInvalidQueries(t *testing.T, open Open) {
 	s := closing(t, open(t, t.TempDir()))
 	must(t, s.Put(t.Context(), spread()))
 	page, err := s.Query(t.Context(), events.Query{Limit: 1})
@@ -326,13 +325,13 @@ func testRefusals(t *testing.T, open Open) {
 		q     events.Query
 		field string
 	}{
-		"limit":                      {events.Query{Limit: 101}, "limit"},
-		"negative limit":             {events.Query{Limit: -1}, "limit"},
-		"range":                      {events.Query{Since: Now, Until: Now.Add(-1)}, "until"},
-		"cursor":                     {events.Query{Cursor: "x"}, "cursor"},
-		"cursor of nothing":          {events.Query{Cursor: "e30"}, "cursor"},
-		"cursor of the other order":  {events.Query{Cursor: page.Next, Ascending: true}, "cursor"},
-		"cursor with something more": {events.Query{Cursor: page.Next + "AAAA"}, "cursor"},
+		"limit":                     {events.Query{Limit: 101}, "limit"},
+		"negative limit":            {events.Query{Limit: -1}, "limit"},
+		"range":                     {events.Query{Since: Now, Until: Now.Add(-1)}, "until"},
+		"cursor":                    {events.Query{Cursor: "x"}, "cursor"},
+		"empty cursor object":       {events.Query{Cursor: "e30"}, "cursor"},
+		"cursor of the other order": {events.Query{Cursor: page.Next, Ascending: true}, "cursor"},
+		"cursor with trailing data": {events.Query{Cursor: page.Next + "AAAA"}, "cursor"},
 	} {
 		if _, err := s.Query(t.Context(), tc.q); !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != tc.field {
 			t.Errorf("%s: %v", name, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// testSuspects: one address sends one payload often, another many payloads, and a third did long ago.
+// testSuspects covers a repeated payload, many distinct payloads, and hits outside the window.
 func testSuspects(t *testing.T, open Open) {
 	s := closing(t, open(t, t.TempDir()))
 	var evs []fleet.Event

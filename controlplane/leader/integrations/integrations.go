@@ -36,7 +36,7 @@ import (
 // Events is the part of the event store that the loop uses.
 type Events interface {
 	Subscribe() (<-chan fleet.Event, func())
-	Places(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
+	Positions(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
 	At(ctx context.Context, positions []events.Position) ([]fleet.Event, error)
 	Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
 }

@@ -182,7 +182,7 @@ func (w *worker) nextReplayBatch(ctx context.Context, i fleet.IntegrationRecord,
 	if r := w.currentProgress().Replay; r != nil && r.ID == at.ID {
 		at = *r
 	}
-	positions, err := w.l.o.Events.Places(ctx, w.key.tenant, events.Position{Time: at.At, ID: at.Event})
+	positions, err := w.l.o.Events.Positions(ctx, w.key.tenant, events.Position{Time: at.At, ID: at.Event})
 	if err != nil {
 		return err
 	}

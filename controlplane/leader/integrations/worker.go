@@ -353,7 +353,7 @@ func (w *worker) catchUp(ctx context.Context) error {
 	after := events.Position{Time: later(from, w.l.o.Now().Add(-fleet.IntegrationBacklog)), ID: firstID}
 	var found []events.Position
 	for complete := false; !complete; {
-		page, err := w.l.o.Events.Places(ctx, w.key.tenant, after)
+		page, err := w.l.o.Events.Positions(ctx, w.key.tenant, after)
 		if err != nil {
 			w.rescan()
 			return err
@@ -365,7 +365,7 @@ func (w *worker) catchUp(ctx context.Context) error {
 			}
 		}
 		w.mu.Unlock()
-		if complete = len(page) < events.MaxPlaces; !complete {
+		if complete = len(page) < events.MaxPositions; !complete {
 			after = page[len(page)-1]
 		}
 		if len(found) >= maxPending { // read the rest after these are delivered

@@ -10,6 +10,7 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,6 +18,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/metric"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -294,4 +298,95 @@ func decodeBody(body []byte) (fleet.Event, error) {
 		return fleet.Event{}, fleet.NewError(fleet.ErrCorrupt, "event", "stored event is corrupt: %v", err)
 	}
 	return ev, nil
+}
+
+const (
+	// A clock step of at least minJump is distrusted for jumpGracePeriod.
+	minJump         = time.Hour
+	jumpGracePeriod = 24 * time.Hour
+)
+
+// clock guards irreversible decisions, deleting and rejecting events, against clock jumps. After a jump it treats both
+// readings as possible for a day, so that operators can correct the clock.
+type clock struct {
+	now    func() time.Time
+	uptime func() time.Duration
+
+	mu sync.Mutex
+	// trusted is the last trusted reading, taken at uptime at. jumped is the uptime of the jump, or 0.
+	trusted    time.Time
+	at, jumped time.Duration
+}
+
+// read returns the earliest and latest possible current time.
+func (c *clock) read() (earliest, latest time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now, up := c.now().Round(0), c.uptime()
+	expected := c.trusted.Add(up - c.at)
+	c.jumped = cmp.Or(c.jumped, up)
+	switch {
+	case now.Sub(expected).Abs() < minJump || up-c.jumped >= jumpGracePeriod:
+		c.trusted, c.at, c.jumped = now, up, 0
+		return now, now
+	case now.Before(expected):
+		return now, expected
+	}
+	return expected, now
+}
+
+// window is the range of event times that the store accepts.
+type window struct{ from, to time.Time }
+
+func (w window) contains(t time.Time) bool { return !t.Before(w.from) && !t.After(w.to) }
+
+func (s *Store) window() window {
+	earliest, latest := s.clock.read()
+	return window{earliest.Add(-s.o.Retention), latest.Add(maxAhead)}
+}
+
+type instruments struct {
+	storedTotal, duplicates, rejectedTotal, missedTotal, tailSkipped metric.Int64Counter
+	put                                                              metric.Float64Histogram
+}
+
+func newInstruments(t *observability.Telemetry) instruments {
+	m := instruments{
+		storedTotal:   t.Counter("edgefleet_events_stored_total"),
+		duplicates:    t.Counter("edgefleet_events_duplicates_total"),
+		rejectedTotal: t.Counter("edgefleet_events_rejected_total"),
+		missedTotal:   t.Counter("edgefleet_events_missed_total"),
+		tailSkipped:   t.Counter("edgefleet_events_tail_skipped_total"),
+		put:           t.Histogram("edgefleet_events_write_seconds"),
+	}
+	for _, r := range reasons {
+		m.rejectedTotal.Add(context.Background(), 0, byReason(r))
+	}
+	return m
+}
+
+func byReason(r reason) metric.MeasurementOption {
+	return metric.WithAttributes(attribute.String("reason", string(r)))
+}
+
+func registerGapGauge(t *observability.Telemetry, m *marks) {
+	t.Gauge("edgefleet_events_watermark_gaps", func() []observability.Sample {
+		return []observability.Sample{{Value: float64(m.openGaps())}}
+	})
+}
+
+func (m instruments) stored(ctx context.Context, added, duplicates int, elapsed time.Duration) {
+	m.storedTotal.Add(ctx, int64(added))
+	m.duplicates.Add(ctx, int64(duplicates))
+	m.put.Record(ctx, elapsed.Seconds())
+}
+
+func (m instruments) rejected(ctx context.Context, r reason) {
+	m.rejectedTotal.Add(ctx, 1, byReason(r))
+}
+
+func (m instruments) missed(ctx context.Context, n uint64) {
+	if n > 0 {
+		m.missedTotal.Add(ctx, int64(min(n, 1<<40)))
+	}
 }

@@ -350,3 +350,65 @@ func testInvalid(t *testing.T, open Open) {
 		t.Errorf("half a batch was stored: %v", got)
 	}
 }
+
+// testPositions checks Positions, At and Settled.
+func testPositions(t *testing.T, open Open) {
+	s := closing(t, open(t, t.TempDir()))
+	var want []fleet.Event
+	for seq := range uint64(40) { // over two days, oldest first
+		want = append(want, Event("n1", "b1", seq+1, "acme", 40*time.Minute-time.Duration(seq)*time.Minute))
+	}
+	must(t, s.Put(t.Context(), append([]fleet.Event{Event("n1", "b1", 41, "other", 0), Event("n1", "b1", 43, "acme", 0)}, want...)))
+	positions, err := s.Positions(t.Context(), "acme", events.PositionOf(want[9]))
+	must(t, err)
+	var ids []fleet.EventID
+	for _, p := range positions {
+		ids = append(ids, p.ID)
+	}
+	if len(ids) != 31 || ids[0] != want[10].ID || ids[30] != "n1:b1:43" {
+		t.Errorf("got %v after the tenth event", ids)
+	}
+	got, err := s.At(t.Context(), append(positions[:30:30], events.Position{Time: Now, ID: "n1:b1:99"}))
+	must(t, err)
+	if diff := cmp.Diff(want[10:], got); diff != "" {
+		t.Error(diff)
+	}
+	if n, err := s.Settled(t.Context(), "n1", "b1"); err != nil || n != 41 {
+		t.Errorf("got settled %d, %v; want 41", n, err)
+	}
+}
+
+// testSuspects covers a repeated payload, many distinct payloads, and hits outside the window.
+func testSuspects(t *testing.T, open Open) {
+	s := closing(t, open(t, t.TempDir()))
+	var evs []fleet.Event
+	add := func(address string, kind fleet.AttackType, age time.Duration, payload string) {
+		ev := Event("n1", "b1", uint64(len(evs)+1), "acme", age)
+		ev.ClientIP, ev.Type, ev.Payloads = address, kind, []string{payload}
+		evs = append(evs, ev)
+	}
+	for i := range 5 {
+		add("192.0.2.1", fleet.AttackSQLi, time.Minute, "the same")
+		add("192.0.2.2", []fleet.AttackType{fleet.AttackSQLi, fleet.AttackXSS}[i%2], time.Minute, fmt.Sprint("payload ", i))
+		add("192.0.2.3", fleet.AttackSQLi, 2*time.Hour, fmt.Sprint("payload ", i))
+		add("192.0.2.4", fleet.AttackBlockedSource, time.Minute, "")
+		add("192.0.2.44", fleet.AttackInfoLeak, time.Minute, "")
+	}
+	must(t, s.Put(t.Context(), evs))
+	for name, tt := range map[string]struct {
+		spec fleet.TriggerSpec
+		want []fleet.Suspect
+	}{
+		"different payloads": {fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3}, []fleet.Suspect{{Address: "192.0.2.2", Count: 5}}},
+		"attack types":       {fleet.TriggerSpec{Count: fleet.CountTypes, Threshold: 2}, []fleet.Suspect{{Address: "192.0.2.2", Count: 2}}},
+		"hits of one type":   {fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 4, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}}, []fleet.Suspect{{Address: "192.0.2.1", Count: 5}}},
+		"of another host":    {fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 1, Hosts: []fleet.HostName{"other.example.com"}}, nil},
+	} {
+		tt.spec.WindowSeconds = 3600
+		got, err := s.Suspects(t.Context(), "acme", tt.spec, Now)
+		must(t, err)
+		if diff := cmp.Diff(tt.want, got); diff != "" {
+			t.Errorf("%s: %s", name, diff)
+		}
+	}
+}

@@ -190,7 +190,7 @@ func TestAck_ReleasesOnMajority(t *testing.T) {
 		} {
 			ack(s, step.member, step.voters, step.boot, step.through)
 			if got := account(t, s, "acme"); got.Stored != 0 {
-				t.Errorf("released by an acknowledgement %s: %+v", name, got)
+				t.Errorf("released by acknowledgment (%s): %+v", name, got)
 			}
 		}
 		ack(s, "m2", 3, "b1", 7)

@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -259,4 +260,40 @@ func checkLimit(field string, n, limit int) error {
 		return fleet.NewError(fleet.ErrTooLarge, field, "%d %s; the limit is %d", n, field, limit)
 	}
 	return nil
+}
+
+// applyTLSPolicy sets the TLS requirements of h from a validated spec.
+func (h *Host) applyTLSPolicy(s fleet.HostSpec) error {
+	if err := s.CheckCAs(); err != nil {
+		return err
+	}
+	h.MinVersion = tls.VersionTLS12
+	if s.TLS.MinVersion == "1.3" {
+		h.MinVersion = tls.VersionTLS13
+	}
+	h.HSTS = s.TLS.HSTS.Header()
+	if s.TLS.ClientAuth == fleet.ClientAuthNone {
+		return nil
+	}
+	var err error
+	if h.ClientCAs, err = fleet.ParseCAs("tls.client_ca", s.TLS.ClientCA); err != nil {
+		return err
+	}
+	h.ClientAuth = s.TLS.ClientAuth
+	sum := sha256.Sum256([]byte(string(s.TLS.ClientAuth) + "\n" + s.TLS.ClientCA))
+	h.ClientPolicy = hex.EncodeToString(sum[:])
+	return nil
+}
+
+// Check loads a tenant's hosts or rules bundle with the same code and limits as a node.
+func Check(ctx context.Context, kind fleet.ManifestKind, b []byte) error {
+	var header struct {
+		Tenant fleet.TenantID `json:"tenant"`
+	}
+	if err := json.Unmarshal(b, &header); err != nil {
+		return fleet.Invalid("bundle", "invalid JSON: %v", err)
+	}
+	l := loader{options: Options{Telemetry: observability.Discard()}, fetch: func(context.Context, fleet.Digest) ([]byte, error) { return b, nil }}
+	_, err := l.loadBundle(ctx, kind, header.Tenant, fleet.DigestOf(b))
+	return err
 }

@@ -1,6 +1,7 @@
 package supervisor_test
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -110,4 +111,13 @@ func TestPatch_AppliesAssignedPlan(t *testing.T) {
 		t.Errorf("report after a failed plan: %+v", r)
 	}
 	m.waitServing("")
+}
+
+func TestReport_IncludesOperatingSystem(t *testing.T) {
+	m, _ := newManaged(t)
+	eventually(t, "the report includes the kernel version", func() bool {
+		var r fleet.SupervisorReport
+		b, err := os.ReadFile(filepath.Join(m.dir, "report"))
+		return err == nil && json.Unmarshal(b, &r) == nil && r.System.Kernel != "" && r.Validate() == nil
+	})
 }

@@ -2,6 +2,9 @@ package issuance_test
 
 import (
 	"context"
+	"crypto/elliptic"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"strings"
 	"testing"
@@ -84,5 +87,76 @@ func TestIssue_ExternalAccountBinding(t *testing.T) {
 				t.Error(err)
 			}
 		})
+	}
+}
+
+func TestCheckReplacement(t *testing.T) {
+	key := func() issued { return issued{key: ecKey(t, elliptic.P256())} }
+	root := sign(t, "root", key().key, nil, nil)
+	intermediate := sign(t, "between", key().key, &root, nil)
+	leaf := sign(t, "a.example.com", key().key, &intermediate, nil)
+	private := sign(t, "private", key().key, nil, nil)
+	other := sign(t, "a.example.com", key().key, &private, nil)
+	roots := x509.NewCertPool()
+	roots.AddCert(root.cert)
+	good := leaf.pem() + intermediate.pem()
+	for _, tc := range []struct {
+		name       string
+		old, chain string
+		now        time.Time
+		rejected   bool
+	}{
+		{name: "both trusted", old: good, chain: good},
+		{name: "missing intermediate", old: good, chain: leaf.pem(), rejected: true},
+		{name: "untrusted CA", old: good, chain: other.pem(), rejected: true},
+		{name: "both untrusted", old: other.pem(), chain: other.pem()},
+		{name: "only new trusted", old: leaf.pem(), chain: good},
+		{name: "old expired", old: good, chain: other.pem(), now: uploadNow.Add(100 * 24 * time.Hour)},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			if tc.now.IsZero() {
+				tc.now = uploadNow
+			}
+			err := issuance.CheckReplacement([]byte(tc.old), []byte(tc.chain), roots, tc.now)
+			var p *issuance.Problem
+			if rejected := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.OrderEnded; rejected != tc.rejected || !rejected && err != nil {
+				t.Errorf("rejected = %v: %v", rejected, err)
+			}
+		})
+	}
+}
+
+func TestRevoke(t *testing.T) {
+	e, ca := setupPebble(t, 0)
+	storage := &certmagic.FileStorage{Path: t.TempDir()}
+	i := newIssuer(t, e, ca.Directory, ca.Roots, storage)
+	chain, _, err := order(t, i, "stolen.example.com", fleet.ChallengeDNS01)
+	if err != nil {
+		t.Fatal(err)
+	}
+	block, _ := pem.Decode(chain)
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status, _ := ca.Status(t, leaf.SerialNumber); status != "Valid" {
+		t.Fatalf("status = %s, want Valid", status)
+	}
+	// Revoke twice, as the next leader would after a failover.
+	for range 2 {
+		if err := newIssuer(t, e, ca.Directory, ca.Roots, storage).Revoke(t.Context(), chain, fleet.RevokeKeyCompromise); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if status, reason := ca.Status(t, leaf.SerialNumber); status != "Revoked" || reason != 1 {
+		t.Errorf("status = %s, reason %d, want Revoked, reason 1", status, reason)
+	}
+
+	if err := i.Revoke(t.Context(), chain, "bored"); !errors.Is(err, fleet.ErrInvalid) {
+		t.Errorf("unknown reason: %v", err)
+	}
+	noAccount := newIssuer(t, e, ca.Directory, ca.Roots, &certmagic.FileStorage{Path: t.TempDir()})
+	if err := noAccount.Revoke(t.Context(), chain, fleet.RevokeKeyCompromise); !errors.Is(err, fleet.ErrNotFound) {
+		t.Errorf("without an account: %v", err)
 	}
 }

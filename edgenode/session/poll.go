@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -221,4 +223,78 @@ func (s *Session) counters() []fleet.TenantCounters {
 		part = append(append([]fleet.TenantCounters{}, part...), all[:rest]...)
 	}
 	return part
+}
+
+// mailbox stores the latest pushed manifest set for each subject. Each set is complete for its subject, so a slow node
+// can skip superseded sets without missing any content.
+type mailbox struct {
+	// ready is signaled when there is a set to take.
+	ready chan struct{}
+
+	mu   sync.Mutex
+	sets map[string]fleet.ManifestSet
+}
+
+func newMailbox() *mailbox {
+	return &mailbox{ready: make(chan struct{}, 1), sets: map[string]fleet.ManifestSet{}}
+}
+
+// put replaces the set for subject. It never blocks.
+func (m *mailbox) put(subject string, set fleet.ManifestSet) {
+	m.mu.Lock()
+	m.sets[subject] = set
+	m.mu.Unlock()
+	trigger(m.ready)
+}
+
+// take empties the mailbox. It returns the node's manifests first, because they are newer than the group's.
+func (m *mailbox) take() []fleet.ManifestSet {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var out []fleet.ManifestSet
+	for _, subject := range slices.Backward(slices.Sorted(maps.Keys(m.sets))) {
+		out = append(out, m.sets[subject])
+	}
+	clear(m.sets)
+	return out
+}
+
+// countInterval is how often nodes exchange rate limit counts.
+const countInterval = 2 * time.Second
+
+// exchangeCounts periodically sends the node's busiest rate limit keys to a member and applies the other nodes' counts.
+// Without a response, the node uses only its local counts.
+func (s *Session) exchangeCounts(ctx context.Context) {
+	if s.options.Busiest == nil || s.options.Weigh == nil {
+		return
+	}
+	tick := time.NewTicker(countInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		own := s.options.Busiest()
+		if len(own) == 0 {
+			continue
+		}
+		s.options.Weigh(own, s.fetchRemoteCounts(ctx, own))
+	}
+}
+
+func (s *Session) fetchRemoteCounts(ctx context.Context, own []fleet.RateCount) []fleet.RateCount {
+	ctx, cancel := context.WithTimeout(ctx, countInterval/2)
+	defer cancel()
+	body, err := json.Marshal(own)
+	if err != nil {
+		return nil
+	}
+	reply, err := s.bus.Request(ctx, s.options.Node.CountSubject(), body)
+	var others []fleet.RateCount
+	if err != nil || len(reply.Data) > 64<<10 || json.Unmarshal(reply.Data, &others) != nil {
+		return nil
+	}
+	return others
 }

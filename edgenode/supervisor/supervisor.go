@@ -12,10 +12,14 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -139,4 +143,72 @@ func workerPath(s config.Config, self string) (string, error) {
 		return "", fleet.Invalid("worker", "%s is not an executable: set worker to the path of edgenode", path)
 	}
 	return path, nil
+}
+
+const lockFile = "supervisor.lock"
+
+// lockDir takes an exclusive lock on the data directory. The kernel releases it when the process exits.
+func lockDir(dir string) (*os.File, error) {
+	path := filepath.Join(dir, lockFile)
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, syscall.EROFS) {
+		f, err = os.Open(path) // a disk that became read-only still has everything needed to serve
+	}
+	if err != nil {
+		return nil, fleet.Invalid("data_dir", "cannot lock the data directory: %v", err)
+	}
+	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if err == nil {
+		writePID(f)
+		return f, nil
+	}
+	holder, readErr := io.ReadAll(io.LimitReader(f, 32))
+	err = errors.Join(err, readErr, f.Close())
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return nil, fleet.NewError(fleet.ErrConflict, "data_dir", "another edgesupervisor (process %s) is using %s: stop it, or configure a different data_dir",
+			strings.TrimSpace(string(holder)), dir)
+	}
+	return nil, fmt.Errorf("lock %s: %w", path, err)
+}
+
+// writePID writes the process ID to the lock file for use in lock conflict errors. Errors are ignored, because a full
+// disk must not prevent serving.
+func writePID(f *os.File) {
+	if f.Truncate(0) == nil {
+		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
+	}
+}
+
+// sdNotify sends a state such as READY=1 or STOPPING=1 to systemd. It does nothing if NOTIFY_SOCKET is unset.
+func sdNotify(state string) error {
+	path := os.Getenv("NOTIFY_SOCKET")
+	if path == "" {
+		return nil
+	}
+	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: path, Net: "unixgram"})
+	if err != nil {
+		return fmt.Errorf("notify systemd: %w", err)
+	}
+	_, err = conn.Write([]byte(state))
+	return errors.Join(err, conn.Close())
+}
+
+// activatedSockets returns the sockets passed by systemd socket activation, keyed by FileDescriptorName (https, http
+// and admin). They queue connections while the supervisor restarts.
+func activatedSockets() map[string]*os.File {
+	const firstFD = 3
+	count, err := strconv.Atoi(os.Getenv("LISTEN_FDS"))
+	if err != nil || os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) {
+		return nil
+	}
+	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
+	sockets := map[string]*os.File{}
+	for i := range min(count, len(names)) {
+		syscall.CloseOnExec(firstFD + i)
+		sockets[names[i]] = os.NewFile(uintptr(firstFD+i), names[i])
+	}
+	for _, name := range []string{"LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"} { // workers must not inherit these
+		_ = os.Unsetenv(name)
+	}
+	return sockets
 }

@@ -34,7 +34,7 @@ type configPage struct {
 
 var configPages = []configPage{
 	{
-		"Control plane members", "`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.", "options.go", "Config",
+		"Control plane members", "`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.", "config.go", "Config",
 		"data_dir: /var/lib/edgefleet/controlplane\nmember: m1\ncluster_zone: edge.example.net\nadvertise: 203.0.113.1\nkek_file: /etc/edgefleet/kek\nacme:\n  directory: https://acme-v02.api.letsencrypt.org/directory\n  email: ops@example.net\n",
 		func(path string) error { _, err := controlplane.LoadConfig(path); return err },
 	},

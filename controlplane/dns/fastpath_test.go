@@ -139,7 +139,7 @@ func TestFastPath_Allocations(t *testing.T) {
 	}
 }
 
-func FuzzDirect(f *testing.F) {
+func FuzzFastPath(f *testing.F) {
 	src := content()
 	for _, name := range []string{"abc.edge.example.", "x.dcv.edge.example.", strings.Repeat("a", 63) + ".edge.example."} {
 		m := question(name, mdns.TypeA)

@@ -51,7 +51,7 @@ CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./contro
 	./edgenode/spool ./edgenode/supervisor ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
 CONCURRENT_WAF := Overload|Panic|Replaces
 # This test sends one request at a time and takes three minutes under the race detector. test-race-slow runs it.
-SEQUENTIAL := TestExplanationsSayWhatTheEdgeDoes
+SEQUENTIAL := TestExplain_MatchesEdgeBehavior
 # This test inspects thousands of values per request, which exceeds its client's timeout under the race detector.
 NO_RACE := TestProxy_BlockModePassesUnusualRequests
 test-race: ## Run the fast tests of the concurrent packages under the race detector
@@ -60,7 +60,7 @@ test-race: ## Run the fast tests of the concurrent packages under the race detec
 
 # The tests that call testenv.Peer: whole packages, and single tests of larger packages.
 PEER_PACKAGES := ./controlplane/discovery ./controlplane/dns ./deploy/e2e/clients
-PEER_TESTS := Consul|TestSandbox_|TestPostgres|TestTestssl|TestH2spec|TestSlowClientsOfManyConnections
+PEER_TESTS := Consul|TestSandbox_|TestPostgres|TestScanner_
 test-peers: peers ## Run the tests against real peers: BIND, Consul, PostgreSQL, git, rclone and others
 	$(TEST) -p 1 $(PEER_PACKAGES)
 	$(TEST) -p 1 -run '$(PEER_TESTS)' ./controlplane ./controlplane/events ./deploy/e2e ./edgenode/proxy
@@ -73,7 +73,7 @@ test-peers test-slow test-e2e test-runbook test-load test-race-slow: export EDGE
 E2E := ./deploy/e2e
 FAULT := ./deploy/faulttest
 LOAD := ./loadtest/cmd/loadtest
-RUNBOOK := TestEveryCommandOfTheRunbook
+RUNBOOK := ^TestRunbook$$
 
 test-slow: peers ## Run all tests, with slow and peer tests, of the packages that have no target below
 	$(TEST) -p 2 -timeout 20m $(call except,$(E2E) $(FAULT) $(LOAD))
@@ -81,7 +81,7 @@ test-slow: peers ## Run all tests, with slow and peer tests, of the packages tha
 test-e2e: peers ## Run all end-to-end tests except the runbook
 	$(TEST) -timeout 30m -skip '$(RUNBOOK)' $(E2E)
 
-test-runbook: peers ## Run every command of RUNBOOK.md against a real cluster
+test-runbook: peers ## Run every command of the runbook and the operator guide against a real cluster
 	$(TEST) -timeout 20m -run '$(RUNBOOK)' $(E2E)
 
 SEEDS ?= 200
@@ -97,7 +97,7 @@ test-race-slow: peers ## Run the slow tests of the concurrent packages, and thre
 	$(TEST) -race -p 2 -timeout 30m -skip '$(NO_RACE)' $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
 		./deploy/devfleet ./tls/issuance
 	$(TEST) -race -short $(FAULT)
-	$(TEST) -race -timeout 20m -run 'TestStory|$(RUNBOOK)|TestTrafficDoesNotNotice' $(E2E)
+	$(TEST) -race -timeout 20m -run 'TestDevfleet_Demo|$(RUNBOOK)|TestDisasterRecovery' $(E2E)
 
 lint: ## Run go vet and golangci-lint
 	go vet ./...
@@ -131,7 +131,7 @@ etcdbench:
 	@mkdir -p $(BIN)
 	cd tools/etcdbench && go build -o $(CURDIR)/$(BIN)/$@ .
 
-generate: ## Regenerate committed files (OpenAPI, configuration reference)
+generate: ## Regenerate committed files (OpenAPI document and references in docs/)
 	go generate ./...
 
 tidy: ## Tidy go.mod and format the code

@@ -108,7 +108,7 @@ func startDrillCluster(t *testing.T) []*service {
 	return all
 }
 
-const chapterDrills = "Drills"
+const chapterDrills = "Run drills"
 
 func TestDrills_LoseNoWrites(t *testing.T) {
 	if testing.Short() {

@@ -329,7 +329,7 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	await(t, "m2 has decrypted the secrets with the new key", has(both[1]))
 }
 
-const chapterKEKGone = "The key-encryption key is gone"
+const chapterKEKGone = "The key-encryption key is missing"
 
 func TestKEK_FileMissing(t *testing.T) {
 	if testing.Short() {

@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const chapterEmergency = "Emergency patch"
+const chapterEmergency = "Emergency OS patch"
 
 // machine is a node with a simulated operating system. The test performs the actions of the units in deploy/systemd.
 type machine struct {
@@ -191,15 +191,15 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 	p := patchCluster{member: newMember(t, "m1"), t: t}
 	p.initialize()
 	p.start()
-	r := openRunbook(t).chapterOn("Patch the edge hosts", p.member, p.env())
+	r := openRunbook(t).chapterOn("Patch the operating system", p.member, p.env())
 	mustShell := func(line string) {
 		t.Helper()
 		if res := r.shell(line); res.code != fleet.ExitOK {
 			t.Fatalf("%s: %s%s", line, res.stdout, res.stderr)
 		}
 	}
-	const sign = "fleetctl release key sign releases.json --key anna.key"
-	mustShell("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new anna.key) --online $(fleetctl release key online)")
+	const sign = "fleetctl release key sign releases.json --key signer1.key"
+	mustShell("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new signer1.key) --online $(fleetctl release key online)")
 	mustShell(sign + " && fleetctl release key root releases.json > root.json")
 	write(t, filepath.Join(r.dir, "policy.json"), `{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "hold_timeout_seconds": 600, "min_requests": 0}`)
 	mustShell("fleetctl rollout policy default --file policy.json")
@@ -257,7 +257,7 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 	e.expectContains(e.mustRun("fleetctl rollout plan 2027-08-kernel --emergency"), "to 2 nodes")
 	e.mustRun("fleetctl rollout start 2027-08-kernel --emergency --supersede --yes --reason 'CVE-2027-2345'")
 	p.awaitRollout(fleet.NodeRolloutActive)
-	e.mustRun("fleetctl rollout promote --full --yes --reason 'it is exploited'")
+	e.mustRun("fleetctl rollout promote --full --yes --reason 'actively exploited'")
 	p.awaitRollout(fleet.NodeRolloutSucceeded)
 	p.checkInstalled("liba 1.0 liba 1.1 liba 1.2", 2)
 	e.expectContains(e.mustRun("fleetctl rollout status -w"), "succeeded")

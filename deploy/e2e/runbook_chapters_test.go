@@ -86,7 +86,7 @@ func awaitLeader(t *testing.T, m *member) {
 
 func (l *runbookEnv) startAndStop() {
 	l.m1 = l.member("m1")
-	first := l.chapterOn("Start and stop", l.m1, nil)
+	first := l.chapterOn("Install the control plane", l.m1, nil)
 	first.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml")
 	first.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
 	awaitLeader(l.t, l.m1)
@@ -94,7 +94,7 @@ func (l *runbookEnv) startAndStop() {
 	write(l.t, filepath.Join(l.dir, "recovery.key"), string(read(l.t, l.m1.path("recovery.key"))))
 
 	l.m2, l.m3 = l.member("m2"), l.member("m3")
-	second := l.chapterOn("Start and stop", l.m2, nil)
+	second := l.chapterOn("Install the control plane", l.m2, nil)
 	second.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token efm1.…",
 		"FIRST:8440", l.m1.at(8440), "efm1.…", first.mustRun("fleetctl cluster join-token"))
 	l.m2.launch()
@@ -115,7 +115,7 @@ func (l *runbookEnv) systemdInstall() {
 	l.single = m
 	m.kek = filepath.Join(m.dir, "new.kek")
 	m.configure()
-	r := l.chapterOn("Start and stop", m, nil)
+	r := l.chapterOn("Install the control plane", m, nil)
 	r.mustRun("install -d -o edgefleet -g edgefleet -m 0700 /var/lib/edgefleet /var/lib/edgefleet/controlplane")
 	r.mustRun("sudo -u edgefleet controlplane init --config /etc/edgefleet/controlplane.yaml")
 	m.kek = filepath.Join(m.dir, "kek")
@@ -129,7 +129,7 @@ func (l *runbookEnv) edgeNodes() {
 	l.edge = &runningEdge{edge: newEdge(l.t, "n1", l.m1), log: &buffer{}}
 	key := l.chapterOn(chapterManaged, l.m1, l.m1.env()).mustRun("fleetctl ruleset key release.key")
 	l.edge.configure("heartbeat_interval: 1s", "log_level: warn", `release_keys: ["`+key+`"]`)
-	r := l.chapterOn("Add, cordon and revoke an edge node", l.m1, l.m1.env())
+	r := l.chapterOn("Manage nodes", l.m1, l.m1.env())
 	r.edge, r.token = l.edge, r.mustRun("fleetctl node join-token --group default --region eu-1")
 	r.mustRun("edgesupervisor run --config /etc/edgefleet/edge.yaml")
 	l.t.Cleanup(l.edge.stop)
@@ -144,7 +144,7 @@ func (l *runbookEnv) edgeNodes() {
 	r.mustRun("fleetctl node cordon NODE", "NODE", "n1")
 	r.expectContains(l.m1.must("node", "show", "n1", "-o", "json"), "cordoned")
 	r.mustRun("fleetctl node uncordon NODE", "NODE", "n1")
-	r.expectContains(r.tryRun("fleetctl node unlock NODE --reason 'the copy in rack 7 is off and wiped'", "NODE", "n1").stderr, "not locked")
+	r.expectContains(r.tryRun("fleetctl node unlock NODE --reason 'the clone in rack 7 is wiped'", "NODE", "n1").stderr, "not locked")
 	r.mustRun("fleetctl node revoke NODE --yes", "NODE", "n2")
 	if _, err := client.Post[fleet.ManifestSet](l.t.Context(), lost.client, "/v1/edge/poll", fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
 		l.t.Error("a revoked node can still poll")
@@ -183,7 +183,7 @@ func (l *runbookEnv) dnsWithdrawal() {
 func (l *runbookEnv) hostsAndRules() {
 	l.m1.must("tenant", "add", "acme", "--allow-origin", "127.0.0.0/8")
 	l.m1.must("host", "add", "--tenant", "acme", "www.acme.example", "--origin", closedOrigin)
-	r := l.chapterOn("A host does not get its certificate", l.m1, l.m1.env())
+	r := l.chapterOn("A host has no certificate", l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl host show --tenant TENANT HOST", "TENANT", "acme", "HOST", "www.acme.example"), "www.acme.example", "DNS records")
 	r.mustRun("fleetctl host check --tenant TENANT HOST", "TENANT", "acme", "HOST", "www.acme.example")
 	r.mustRun("fleetctl cluster status")
@@ -222,14 +222,14 @@ func (l *runbookEnv) badRules() {
 	blocked.mustRun(`fleetctl rule add --tenant TENANT --kind disable_attack_type --attack-types sqli --point '[["get","q"]]' --expires 30d --comment 'ticket 7'`, "TENANT", "acme")
 	blocked.mustRun("fleetctl rule suggest --tenant TENANT", "TENANT", "acme")
 	blocked.mustRun("fleetctl mode set --tenant TENANT HOST monitoring", "TENANT", "acme", "HOST", "www.acme.example")
-	bad := l.chapterOn("A bad rule was pushed", l.m1, l.m1.env())
+	bad := l.chapterOn("A bad rule was deployed", l.m1, l.m1.env())
 	bad.mustRun("fleetctl tenant changes")
 	bad.mustRun("fleetctl detector add . --tenant TENANT --experimental", "TENANT", "acme")
 	lines := strings.Split(bad.mustRun("fleetctl ruleset history --tenant TENANT", "TENANT", "acme"), "\n")
 	version, _, _ := strings.Cut(lines[len(lines)-1], " ")
 	bad.mustRun("fleetctl ruleset restore --tenant TENANT VERSION --yes --reason 'the shop is blocked'", "TENANT", "acme", "VERSION", version)
 	bad.expectContains(bad.mustRun("fleetctl ruleset status --tenant TENANT --wait", "TENANT", "acme"), "live on 1/1 nodes")
-	bad.mustRun("fleetctl tenant quarantine TENANT --reason 'its rules are written by a broken script'", "TENANT", "acme")
+	bad.mustRun("fleetctl tenant quarantine TENANT --reason 'a script is writing bad rules'", "TENANT", "acme")
 	bad.mustRun("fleetctl tenant unquarantine TENANT", "TENANT", "acme")
 	bad.expectContains(bad.mustRun("fleetctl killswitch on managed_rule 942100 --for 24h --reason 'blocks the word select'"), "managed-rule-942100 is on")
 	bad.expectContains(bad.mustRun("fleetctl killswitch list"), "blocks the word select")
@@ -239,18 +239,18 @@ func (l *runbookEnv) badRules() {
 
 func (l *runbookEnv) ipLists() {
 	l.m1.must("iplist", "add", "--tenant", "acme", "deny", "203.0.113.7", "--reason", "a mistake")
-	r, vars := l.chapterOn("An address was blocked wrongly", l.m1, l.m1.env()), []string{"TENANT", "acme"}
+	r, vars := l.chapterOn("An address was blocked by mistake", l.m1, l.m1.env()), []string{"TENANT", "acme"}
 	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "on the list deny", "a mistake")
 	r.expectContains(r.mustRun("fleetctl iplist history --tenant TENANT 203.0.113.7", vars...), "a mistake")
 	r.mustRun("fleetctl iplist delete --tenant TENANT 203.0.113.7", vars...)
-	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked wrongly'", vars...), "on the list allow")
+	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the list allow")
 	await(l.t, "the lists are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme", "--kind", "lists").code == fleet.ExitOK
 	})
 	r.expectContains(r.mustRun("fleetctl ruleset status --tenant TENANT --kind lists", vars...), "live on 1/1 nodes")
 	r.mustRun("fleetctl trigger list --tenant TENANT", vars...)
 	r.mustRun("fleetctl ratelimit status --tenant TENANT", vars...)
-	r = l.chapterOn("An IP list grew too large", l.m1, l.m1.env())
+	r = l.chapterOn("An IP list is full", l.m1, l.m1.env())
 	r.mustRun("fleetctl iplist list --tenant TENANT --list gray", vars...)
 	r.mustRun("fleetctl iplist feeds --tenant TENANT", vars...)
 }
@@ -260,7 +260,7 @@ func (l *runbookEnv) webhook() {
 	receiver := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer receiver.Close()
 	write(l.t, filepath.Join(l.dir, "receiver.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: receiver.Certificate().Raw})))
-	r := l.chapterOn("A webhook is stopped", l.m1, l.m1.env())
+	r := l.chapterOn("An integration is stopped", l.m1, l.m1.env())
 	vars := []string{"TENANT", "acme", "NAME", "siem", "CIDR", "127.0.0.0/8"}
 	add := []string{"integration", "add", "--tenant", "acme", "siem", receiver.URL, "--ca", filepath.Join(l.dir, "receiver.pem")}
 	r.expectContains(l.m1.fleetctl(add...).stderr, "not public", "--allow-target")
@@ -279,11 +279,11 @@ func (l *runbookEnv) webhook() {
 
 func (l *runbookEnv) caOutage() {
 	vars := []string{"TENANT", "acme", "HOST", "www.acme.example"}
-	down := l.chapterOn("CA down", l.m1, l.m1.env())
+	down := l.chapterOn("The CA is unavailable", l.m1, l.m1.env())
 	down.expectContains(down.mustRun("fleetctl cert budget"), "AUTHORITY", "0 orders wait")
 	down.expectContains(down.tryRun("fleetctl cluster check").stdout, "certificate authorities")
 	down.expectContains(down.mustRun("fleetctl cluster status"), "m1")
-	failing := l.chapterOn("Renewals failing", l.m1, l.m1.env())
+	failing := l.chapterOn("Renewals are failing", l.m1, l.m1.env())
 	failing.expectContains(failing.mustRun("fleetctl cert budget"), "orders wait")
 	failing.expectContains(failing.mustRun("fleetctl host list --tenant TENANT", vars...), "www.acme.example")
 	failing.expectContains(failing.mustRun("fleetctl cert list"), "HOST")
@@ -297,13 +297,13 @@ func (l *runbookEnv) manualCertificates() {
 	vars := []string{"TENANT", "acme", "HOST", "www.acme.example"}
 	customerCA := newTestCA(l.t, "of the customer")
 	l.writeCert("own", customerCA, customerCA.issue("www.acme.example", x509.ExtKeyUsageServerAuth))
-	r := l.chapterOn("Certificates by hand", l.m1, l.m1.env())
+	r := l.chapterOn("Upload certificates", l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl cert upload --tenant TENANT HOST --cert fullchain.pem --key privkey.pem", append(vars, "fullchain.pem", "own.pem", "privkey.pem", "own.key")...), "is stored and on its way")
 	r.expectContains(r.mustRun("fleetctl cert show --tenant TENANT HOST", vars...), "uploaded", "of the customer")
 	r.expectContains(r.mustRun("fleetctl cert list --expiring 14d"), "HOST")
 	r.expectContains(r.tryRun("fleetctl cert revoke --tenant TENANT HOST --yes --reason 'the key was in a public repository'", vars...).stderr, "was uploaded", "upload its successor")
 	r.mustRun("fleetctl cert remove --tenant TENANT HOST --yes", vars...)
-	l.chapterOn("Renewals failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant", "acme", "www.acme.example").stdout, "for it was removed")
+	l.chapterOn("Renewals are failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant", "acme", "www.acme.example").stdout, "for it was removed")
 }
 
 // writeCert writes a certificate chain and its key to the working directory.
@@ -318,7 +318,7 @@ func (l *runbookEnv) writeCert(name string, issuer *testCA, c tls.Certificate) {
 const closedOrigin = "http://127.0.0.1:9"
 
 func (l *runbookEnv) unreachableOrigin() {
-	r := l.chapterOn("An origin does not answer", l.m1, l.m1.env())
+	r := l.chapterOn("An origin is unavailable", l.m1, l.m1.env())
 	ca, err := mtls.NewCA("origin.example.com", time.Now(), time.Hour)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(r.dir, "origin-ca.pem"), ca.CertPEM(), 0o600)
@@ -390,7 +390,7 @@ func tokenID(token string, m *member) string {
 
 func (l *runbookEnv) users() {
 	m := l.single
-	r := l.chapterOn("Let people in and out", m, m.env())
+	r := l.chapterOn("Manage users", m, m.env())
 	r.mustRun("fleetctl user add alice --role administrator --email alice@example.net")
 	r.mustRun("fleetctl token create --user alice > token")
 	first := r.savedToken()
@@ -410,7 +410,7 @@ func (l *runbookEnv) users() {
 
 func (l *runbookEnv) twoPersonApproval() {
 	m := l.single
-	r := l.chapterOn("Two people for risky acts", m, m.env())
+	r := l.chapterOn("Require two-person approval", m, m.env())
 	var tokens []string
 	for _, name := range []string{"bob", "carol", "dave"} {
 		m.must("user", "add", name, "--role", "administrator", "--email", name+"@example.net")
@@ -419,7 +419,7 @@ func (l *runbookEnv) twoPersonApproval() {
 		tokens = append(tokens, strings.TrimSpace(res.stdout))
 	}
 	r.env = append(m.env(), "FLEETCTL_TOKEN="+tokens[0])
-	r.mustRun(`fleetctl access set --four-eyes --reason "we are three now"`)
+	r.mustRun(`fleetctl access set --two-person-approval --reason "security policy"`)
 	_ = r.shell("fleetctl user enable alice --reason back")
 	r.env = append(m.env(), "FLEETCTL_TOKEN="+tokens[1])
 	ap := regexp.MustCompile(`\bap-\w+`).FindString(r.mustRun("fleetctl approval list"))
@@ -427,13 +427,13 @@ func (l *runbookEnv) twoPersonApproval() {
 }
 
 func (l *runbookEnv) events() {
-	r := l.chapterOn("Events are late", l.m1, l.m1.env())
+	r := l.chapterOn("Events are delayed or missing", l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl event ledger"), "SPOOLED", "ACCOUNT")
 	r.expectContains(r.tryRun("fleetctl cluster check").stdout, "disk")
 }
 
 func (l *runbookEnv) audit() {
-	r := l.chapterOn("Audit", l.m1, l.m1.env())
+	r := l.chapterOn("Export the audit log", l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl audit list --newest -n 20"), "integration/siem")
 	r.mustRun("fleetctl audit key audit-key.pem")
 	r.mustRun("fleetctl audit export audit.ndjson")
@@ -442,7 +442,7 @@ func (l *runbookEnv) audit() {
 }
 
 func (l *runbookEnv) consul() {
-	const chapter = "Consul"
+	const chapter = "Use Consul"
 	done := false
 	defer func() {
 		if !done {

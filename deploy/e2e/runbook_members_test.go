@@ -9,7 +9,7 @@ import (
 
 // members adds m4, removes m3 after its machine fails, joins a new m3 and removes m4.
 func (l *runbookEnv) members() {
-	const chapter = "Add, remove and replace a member"
+	const chapter = "Add, remove and replace members"
 	m4 := l.member("m4")
 	r := l.chapterOn(chapter, l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl cluster members"), "m1", "m2", "m3")
@@ -26,7 +26,7 @@ func (l *runbookEnv) members() {
 	})
 
 	kill(l.t, l.m3)
-	r.mustRun(`fleetctl cluster remove m3 --reason "its host burnt" --yes`)
+	r.mustRun(`fleetctl cluster remove m3 --reason "hardware failure" --yes`)
 	l.awaitVoters(3)
 	r.expectContains(r.mustRun("fleetctl cluster status"), "m1", "m2", "m4")
 

@@ -11,7 +11,7 @@ import (
 )
 
 func (l *runbookEnv) backupAndCorruption() {
-	r := l.chapterOn("Backup and restore", l.m1, l.m1.env())
+	r := l.chapterOn("Configure backups", l.m1, l.m1.env())
 	r.mustRun("fleetctl cluster snapshot save edgefleet.snapshot")
 	r.expectContains(r.mustRun("fleetctl cluster snapshot inspect edgefleet.snapshot"), "state hash")
 
@@ -27,7 +27,7 @@ func (l *runbookEnv) backupAndCorruption() {
 	r.mustRun("systemctl restart edgefleet-controlplane")
 	await(l.t, "m2 is ready", func() bool { status, _ := l.m2.ready(); return status == http.StatusOK })
 
-	const chapter = "A member refuses to start: its log or snapshot is damaged"
+	const chapter = "Corrupt Raft log or snapshot"
 	l.m2.stop()
 	segments, err := filepath.Glob(l.m2.path("raft/wal/*.wal"))
 	if err != nil || len(segments) == 0 {
@@ -44,7 +44,7 @@ func (l *runbookEnv) backupAndCorruption() {
 	}
 	r = l.chapterOn(chapter, l.m2, l.m1.env())
 	r.mustRun("fleetctl cluster remove m2 --yes")
-	r.mustRun("mv /var/lib/edgefleet/controlplane /var/lib/edgefleet/controlplane.damaged")
+	r.mustRun("mv /var/lib/edgefleet/controlplane /var/lib/edgefleet/controlplane.corrupt")
 	l.rejoin(r, "controlplane join … && controlplane run …", l.m2)
 	l.awaitVoters(3)
 }
@@ -61,7 +61,7 @@ func (l *runbookEnv) rejoin(r *chapterRunner, command string, m *member) {
 
 func (l *runbookEnv) restore() {
 	l.m1.must("tenant", "add", "mistake")
-	r := l.chapterOn("Backup and restore", l.m1, l.m1.env())
+	r := l.chapterOn("Configure backups", l.m1, l.m1.env())
 	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
 	await(l.t, "the tenant is gone", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
 }
@@ -105,7 +105,7 @@ func (l *runbookEnv) allMembersLost() {
 		l.t.Fatal(err)
 	}
 	l.checkOldKEKRequired()
-	r := l.chapterOn("Backup and restore", l.m1, nil)
+	r := l.chapterOn("Configure backups", l.m1, nil)
 	r.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
 	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
 	await(l.t, "m1 leads", func() bool {

@@ -13,14 +13,14 @@ func (l *runbookEnv) releases() {
 	for name, content := range map[string]string{"edgenode": "worker", "edgesupervisor": "supervisor", "sbom.json": "{}"} {
 		write(l.t, filepath.Join(l.dir, name), content)
 	}
-	r := l.chapterOn("Release programs for the edge hosts", l.m1, l.m1.env())
-	signers := []string{"ANNA", r.mustRun("fleetctl release key new anna.key")}
+	r := l.chapterOn("Publish a release", l.m1, l.m1.env())
+	signers := []string{"KEY1", r.mustRun("fleetctl release key new signer1.key")}
 	for _, name := range []string{"bela", "carla", "dora"} {
 		signers = append(signers, strings.ToUpper(name), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
 	}
 	signers = append(signers, "ONLINE", r.mustRun("fleetctl release key online"))
-	r.mustRun("fleetctl release key init releases.json --signer ANNA,BELA,CARLA --threshold 2 --online ONLINE", signers...)
-	r.mustRun("fleetctl release key sign releases.json --key anna.key")
+	r.mustRun("fleetctl release key init releases.json --signer KEY1,KEY2,KEY3 --threshold 2 --online ONLINE", signers...)
+	r.mustRun("fleetctl release key sign releases.json --key signer1.key")
 	if root := "fleetctl release key root releases.json"; r.shell(root).code == 0 {
 		l.t.Error("one signature was accepted, want two to be required")
 	}
@@ -38,14 +38,14 @@ func (l *runbookEnv) releases() {
 	r.expectContains(r.mustRun("fleetctl release import releases.tar --trust root.json"), "published: 1.4.2")
 	r.mustRun("fleetctl release eol 1.3.0 --at 2027-06-30", "1.3.0", "1.4.2")
 
-	stolen := l.chapterOn("A release key is in the wrong hands", l.m1, l.m1.env())
+	stolen := l.chapterOn("A release key is compromised", l.m1, l.m1.env())
 	stolen.mustRun("fleetctl release pull releases.json")
 	stolen.expectContains(stolen.mustRun("fleetctl release key show releases.json"), "is signed")
-	stolen.mustRun("fleetctl release key rotate releases.json --signer ANNA,BELA,DORA", signers...)
-	stolen.mustRun("fleetctl release key sign releases.json --key anna.key")
+	stolen.mustRun("fleetctl release key rotate releases.json --signer KEY1,KEY2,KEY4", signers...)
+	stolen.mustRun("fleetctl release key sign releases.json --key signer1.key")
 	l.sign(r, "bela")
 	stolen.mustRun("fleetctl release publish releases.json")
-	online := stolen.mustRun("fleetctl release key online --new --reason 'm2 was broken into'")
+	online := stolen.mustRun("fleetctl release key online --new --reason 'm2 was compromised'")
 	stolen.mustRun("fleetctl release key rotate releases.json --online ONLINE", "ONLINE", online)
 	l.sign(r, "anna", "dora")
 	stolen.expectContains(r.shell("fleetctl release publish releases.json").stdout, "published: 1.4.2")
@@ -53,7 +53,7 @@ func (l *runbookEnv) releases() {
 
 	r.mustRun("fleetctl release key rotate releases.json")
 	r.mustRun("fleetctl release withdraw releases.json 1.4.2")
-	if rejected := r.shell("fleetctl release key sign releases.json --key carla.key"); !strings.Contains(rejected.stderr, "may sign neither") {
+	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr, "may sign neither") {
 		l.t.Errorf("the stolen key can still sign: %s%s", rejected.stdout, rejected.stderr)
 	}
 	l.sign(r, "anna", "dora")
@@ -75,7 +75,7 @@ func (l *runbookEnv) sign(r *chapterRunner, signers ...string) {
 // rest.
 func (l *runbookEnv) patches() {
 	l.t.Helper()
-	r := l.chapterOn("Patch the edge hosts", l.m1, l.m1.env())
+	r := l.chapterOn("Patch the operating system", l.m1, l.m1.env())
 	r.expectContains(r.mustRun("fleetctl node list --overdue"), "PATCHES")
 	r.expectContains(r.mustRun("fleetctl node show n1"), "kernel")
 	r.mustRun("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot")
@@ -90,7 +90,7 @@ func (l *runbookEnv) patches() {
 	l.skip(chapterEmergency)
 }
 
-const chapterManaged = "A managed rule set misbehaves"
+const chapterManaged = "Release managed rules"
 
 // managedRules builds and rolls out a managed rules release that matches one word, then withdraws it.
 func (l *runbookEnv) managedRules() {

@@ -11,7 +11,7 @@ import (
 // rolled back. The commands that fail here succeed in TestRollouts_OperatorActions.
 func (l *runbookEnv) rollouts() {
 	l.t.Helper()
-	r := l.chapterOn("Take a release to the edge hosts", l.m1, l.m1.env())
+	r := l.chapterOn("Roll out a release", l.m1, l.m1.env())
 	policy := filepath.Join(l.dir, "policy.json")
 	r.mustRun("fleetctl rollout policy default > policy.json")
 	write(l.t, policy, strings.Replace(string(read(l.t, policy)), "{", `{"allow_outage": true,`, 1))
@@ -45,7 +45,7 @@ func (l *runbookEnv) rollouts() {
 	for _, command := range []string{
 		"fleetctl rollout pause --reason 'the shop is slow'", "fleetctl rollout resume", "fleetctl rollout promote --reason 'no traffic at night'",
 		"fleetctl rollout throttle --max-unavailable 1 --bake 1h",
-		"fleetctl rollout retry --reason 'the disk has room again'", "fleetctl rollout rollback --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
+		"fleetctl rollout retry --reason 'disk space was freed'", "fleetctl rollout rollback --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
 	} {
 		if rejected := r.tryRun(command); rejected.code != fleet.ExitConflict || !strings.Contains(rejected.stderr, "it is rolled_back") {
 			l.t.Errorf("%s: exit code %d: %s%s", command, rejected.code, rejected.stdout, rejected.stderr)
@@ -76,7 +76,7 @@ func (l *runbookEnv) rings(r *chapterRunner) {
 // incidents handles the incidents of the failed rollouts and a manually opened incident.
 func (l *runbookEnv) incidents() {
 	l.t.Helper()
-	r := l.chapterOn("Incidents", l.m1, l.m1.env())
+	r := l.chapterOn("An incident is open", l.m1, l.m1.env())
 	rows := strings.Split(strings.TrimSpace(r.mustRun("fleetctl incident list")), "\n")
 	if len(rows) != 3 {
 		l.t.Fatalf("got incidents %q, want two", rows)
@@ -85,7 +85,7 @@ func (l *runbookEnv) incidents() {
 	r.expectContains(r.mustRun("fleetctl incident show INCIDENT", "INCIDENT", failed), "release 1.4.2 failed", "canary_failed", "n1")
 	r.mustRun("fleetctl incident ack INCIDENT", "INCIDENT", failed)
 	r.mustRun("fleetctl incident mitigate INCIDENT --reason 'the nodes run 1.4.1 again'", "INCIDENT", failed)
-	r.mustRun("fleetctl incident resolve INCIDENT --reason 'the host had no room for releases'", "INCIDENT", failed)
+	r.mustRun("fleetctl incident resolve INCIDENT --reason 'the node ran out of disk space'", "INCIDENT", failed)
 
 	_, opened, _ := strings.Cut(r.mustRun("fleetctl incident open 'the shop is slow' --severity high --affects TENANT --hold-rollouts --reason 'ticket 9'", "TENANT", "acme"), "incident ")
 	opened, _, _ = strings.Cut(opened, " ")

@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"bytes"
+	"cmp"
 	"io"
 	"net"
 	"net/http"
@@ -17,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// runbook holds the commands of RUNBOOK.md by chapter. Every command must be executed by a test.
+// runbook holds the commands of RUNBOOK.md and the operator guide by chapter. A test must execute every command.
 type runbook struct {
 	t *testing.T
 	// dir is the working directory in which commands exchange files.
@@ -35,6 +36,21 @@ var (
 	shellComment = regexp.MustCompile(`\s+#.*$`)
 )
 
+// testedWith maps a chapter to the chapter whose scenario also executes its commands.
+var testedWith = map[string]string{
+	"A node is locked":                  "Manage nodes",
+	"A node was stolen":                 "Manage nodes",
+	"Backups are failing":               "Configure backups",
+	"Restore from a backup":             "Configure backups",
+	"A certificate key was leaked":      "Upload certificates",
+	"A managed rules release is faulty": "Release managed rules",
+	"A rollout is stalled":              "Roll out a release",
+	"A rollout failed":                  "Roll out a release",
+	"A release has a vulnerability":     "Roll out a release",
+	"Audit segments are missing":        "Export the audit log",
+	"Consul is unavailable":             "Use Consul",
+}
+
 func openRunbook(t *testing.T) *runbook {
 	t.Helper()
 	b := &runbook{t: t, dir: t.TempDir(), pending: map[string][]string{}}
@@ -45,7 +61,8 @@ func openRunbook(t *testing.T) *runbook {
 		}
 		sentences = ""
 	}
-	for line := range strings.SplitSeq(string(read(t, "../../RUNBOOK.md")), "\n") {
+	text := string(read(t, "../../RUNBOOK.md")) + string(read(t, "../../docs/operator-guide.md"))
+	for line := range strings.SplitSeq(text, "\n") {
 		switch {
 		case strings.HasPrefix(line, "```"):
 			if block = line[3:]; block != "" && block != "sh" && block != "text" {
@@ -58,7 +75,7 @@ func openRunbook(t *testing.T) *runbook {
 			}
 		case block == "" && strings.HasPrefix(line, "## "):
 			flush()
-			chapter = line[3:]
+			chapter = cmp.Or(testedWith[line[3:]], line[3:])
 		case block == "":
 			sentences += line + "\n"
 		}

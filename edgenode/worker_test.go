@@ -150,7 +150,7 @@ func (p *fakeControlPlane) addManifest(key ed25519.PrivateKey, kind fleet.Manife
 	raw := must[[]byte](p.t)(json.Marshal(b))
 	tree := must[bundle.Tree](p.t)(bundle.Build(map[fleet.TenantID][]byte{"acme": raw}))
 	maps.Copy(p.blobs, tree.Blobs)
-	h := manifest.Head{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
+	h := manifest.Manifest{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
 	p.set.Manifests = append(p.set.Manifests, must[fleet.SignedManifest](p.t)(manifest.Sign(h, key)))
 }
 

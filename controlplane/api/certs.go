@@ -146,7 +146,7 @@ func (s *certViewer) published(t fleet.Tenant, root fleet.Digest) map[fleet.Host
 	if s.api.o.Library == nil || root == "" {
 		return out
 	}
-	raw, err := bundle.Of(t.ID, root, s.api.o.Library.Blob)
+	raw, err := bundle.ReadTenant(t.ID, root, s.api.o.Library.Blob)
 	var b fleet.CertsBundle
 	if err != nil || raw == nil || json.Unmarshal(raw, &b) != nil {
 		return out

@@ -205,7 +205,7 @@ func (l *Log) acquire(ctx context.Context, v *state.View, s fleet.AuditSegment, 
 			return nil
 		}
 		if b, err := os.ReadFile(l.path(s)); err == nil {
-			if entries, err := audit.OpenSegment(s, b); err == nil {
+			if entries, err := audit.VerifySegment(s, b); err == nil {
 				l.buildIndex(s, entries)
 				return nil
 			}
@@ -217,7 +217,7 @@ func (l *Log) acquire(ctx context.Context, v *state.View, s fleet.AuditSegment, 
 		if file, err = l.o.Fetch(ctx, s); err != nil {
 			return fmt.Errorf("fetch audit entries %d to %d: %w", s.From, s.To, err)
 		}
-		if entries, err = audit.OpenSegment(s, file); err != nil {
+		if entries, err = audit.VerifySegment(s, file); err != nil {
 			return fmt.Errorf("audit entries %d to %d: %w", s.From, s.To, err)
 		}
 	}
@@ -235,7 +235,7 @@ func (l *Log) fromState(v *state.View, s fleet.AuditSegment) ([]fleet.AuditEntry
 	if len(entries) == 0 || entries[0].Seq != s.From {
 		return nil, nil
 	}
-	rebuilt, file, err := audit.SealSlowly(s.Checkpoint.Cluster, entries, func() { time.Sleep(time.Millisecond) })
+	rebuilt, file, err := audit.BuildSegmentPaced(s.Checkpoint.Cluster, entries, func() { time.Sleep(time.Millisecond) })
 	if err != nil || rebuilt.Digest != s.Digest || rebuilt.Checkpoint.Root != s.Checkpoint.Root {
 		return nil, nil
 	}
@@ -314,7 +314,7 @@ func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntr
 	}
 	l.drop(s)
 	if got, fetchErr := l.o.Fetch(ctx, s); fetchErr == nil {
-		if entries, err := audit.OpenSegment(s, got); err == nil {
+		if entries, err := audit.VerifySegment(s, got); err == nil {
 			if l.o.Write(l.path(s), got) == nil {
 				l.buildIndex(s, entries)
 			}

@@ -55,7 +55,7 @@ func (l *Log) Export(ctx context.Context, x Export) ([]byte, error) {
 			continue
 		}
 		reads++
-		if err := w.Block(b.entries, b.checkpoint); err != nil {
+		if err := w.WriteBlock(b.entries, b.checkpoint); err != nil {
 			return nil, err
 		}
 	}
@@ -94,7 +94,7 @@ func (l *Log) block(ctx context.Context, v *state.View, x Export, at uint64) (bl
 		return block{entries, s.Checkpoint}, nil
 	}
 	cluster, _ := v.Cluster()
-	part, _, err := audit.Seal(cluster.ID, entries)
+	part, _, err := audit.BuildSegment(cluster.ID, entries)
 	if err != nil {
 		return block{}, err
 	}

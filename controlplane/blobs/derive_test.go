@@ -24,7 +24,7 @@ func TestLibrary_MarksContestedHosts(t *testing.T) {
 				if err := m.Refresh(m.state.Read()); err != nil {
 					t.Fatal(err)
 				}
-				config, err := bundle.Of(tenant, m.Root(group, fleet.ManifestConfig), m.Blob)
+				config, err := bundle.ReadTenant(tenant, m.Root(group, fleet.ManifestConfig), m.Blob)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -27,7 +27,7 @@ type Library struct {
 	keys  *keys.Keys
 	files *Files
 	// signed and envelopes memoize signatures and key envelopes, because most polls return the same result.
-	signed    memo[slot, manifest.Head, fleet.SignedManifest]
+	signed    memo[slot, manifest.Manifest, fleet.SignedManifest]
 	envelopes memo[fleet.NodeID, envelopeInput, fleet.KeyEnvelope]
 
 	// deriving serializes derivation, so concurrent callers do not repeat the work. It guards cache.
@@ -279,7 +279,7 @@ func (l *Library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 }
 
 func (l *Library) signManifest(h fleet.GroupManifest) (fleet.SignedManifest, error) {
-	return l.signed.get(slot{h.Group, treeKey{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignManifest(h) })
+	return l.signed.get(slot{h.Group, treeKey{kind: h.Kind}}, manifest.Manifest{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignManifest(h) })
 }
 
 // ManifestSet returns the manifests, group key, endpoints and assignment that a node needs to converge.

@@ -141,7 +141,7 @@ func (f *testCluster) refresh() {
 // leaf reads a tenant's bundle from a member's tree, as a node does.
 func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.ManifestKind, tenant fleet.TenantID) (v T) {
 	t.Helper()
-	b, err := bundle.Of(tenant, m.Root(g, k), m.Blob)
+	b, err := bundle.ReadTenant(tenant, m.Root(g, k), m.Blob)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func segment(t testing.TB, w *fixture, n int) fleet.AuditSegment {
 	t.Helper()
 	v := w.state.Read()
 	entries := v.AuditAfter("", v.AuditArchived(), n)
-	s, _, err := audit.Seal("c1", entries)
+	s, _, err := audit.BuildSegment("c1", entries)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func checkpoint(t testing.TB, w *fixture, n int) fleet.AuditCheckpoint {
 	t.Helper()
 	v := w.state.Read()
 	entries := v.AuditAfter("", v.AuditArchived(), 1<<20)
-	s, _, err := audit.Seal("c1", entries[:len(entries)-n])
+	s, _, err := audit.BuildSegment("c1", entries[:len(entries)-n])
 	if err != nil {
 		t.Fatal(err)
 	}

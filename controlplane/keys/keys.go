@@ -137,7 +137,7 @@ func (k *Keys) SignManifest(h fleet.GroupManifest) (fleet.SignedManifest, error)
 	if k == nil {
 		return fleet.SignedManifest{}, errNoKEK()
 	}
-	return manifest.Sign(manifest.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.manifestKey)
+	return manifest.Sign(manifest.Manifest{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.manifestKey)
 }
 
 // SignAssignment signs a node's release assignment. The result is identical on every member.
@@ -153,7 +153,7 @@ func (k *Keys) SignCanary(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
 		return fleet.SignedManifest{}, errNoKEK()
 	}
-	return manifest.Sign(manifest.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.manifestKey)
+	return manifest.Sign(manifest.Manifest{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.manifestKey)
 }
 
 // Group derives a node group's key for an epoch. See state.View.EpochKey.

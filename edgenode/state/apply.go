@@ -83,7 +83,7 @@ func (s *Store) envelopeIfNeeded(e *fleet.KeyEnvelope, manifests []verifiedManif
 }
 
 type verifiedManifest struct {
-	manifest manifest.Head
+	manifest manifest.Manifest
 	signed   fleet.SignedManifest
 }
 
@@ -101,7 +101,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (mani
 		// The fields of an unverified manifest are used only to address the NACK.
 		claim := h
 		if claim.Kind == "" && len(sh.Manifest) <= maxReason && json.Unmarshal(sh.Manifest, &claim) != nil {
-			claim = manifest.Head{}
+			claim = manifest.Manifest{}
 		}
 		if claim.Kind.Validate() != nil {
 			s.options.Telemetry.Logger.WarnContext(ctx, "rejected manifest", "err", err)
@@ -123,7 +123,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (mani
 }
 
 // recordOutcome logs, counts and reports the outcome of a manifest. A nil err means that it was applied.
-func (s *Store) recordOutcome(ctx context.Context, h manifest.Head, err error) fleet.ManifestReport {
+func (s *Store) recordOutcome(ctx context.Context, h manifest.Manifest, err error) fleet.ManifestReport {
 	log := s.options.Telemetry.Logger.With("kind", string(h.Kind), "incarnation", h.Version.Incarnation, "generation", h.Version.Generation)
 	s.metrics.applied(ctx, h.Kind, err)
 	if err != nil {
@@ -134,14 +134,14 @@ func (s *Store) recordOutcome(ctx context.Context, h manifest.Head, err error) f
 	return s.report(h, "")
 }
 
-func (s *Store) isServed(h manifest.Head) bool {
+func (s *Store) isServed(h manifest.Manifest) bool {
 	t := s.current[h.Kind]
 	return t != nil && !t.partial && t.manifest.Version == h.Version && t.manifest.Root == h.Root
 }
 
 // checkOrder enforces monotonic versions. A manifest must be newer than the served manifest, and no older than any
 // accepted before disk corruption. A partially loaded manifest may be applied again.
-func (s *Store) checkOrder(h manifest.Head) error {
+func (s *Store) checkOrder(h manifest.Manifest) error {
 	if t := s.current[h.Kind]; t != nil && (!t.partial || t.manifest != h) {
 		if err := manifest.Accept(t.manifest.Version, t.manifest.Root, h); err != nil {
 			return err

@@ -12,7 +12,7 @@ import (
 // forNode readdresses a manifest to the node, as for a canary.
 func (c *control) forNode(s fleet.SignedManifest) fleet.SignedManifest {
 	c.t.Helper()
-	var h manifest.Head
+	var h manifest.Manifest
 	if err := json.Unmarshal(s.Manifest, &h); err != nil {
 		c.t.Fatal(err)
 	}

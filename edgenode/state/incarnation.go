@@ -62,7 +62,7 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 
 // verifyCurrent verifies a received manifest, which must be signed by and belong to the current incarnation. A stolen
 // key therefore cannot sign for an earlier incarnation or start a new incarnation.
-func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Head, error) {
+func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Manifest, error) {
 	a := s.incarnation()
 	for _, t := range s.current { // a set repeats unchanged manifests, which were verified on arrival
 		if t.manifest.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Manifest, signed.Manifest) {
@@ -72,7 +72,7 @@ func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Head, error
 	h, err := manifest.Verify(signed, a.keys)
 	switch {
 	case err != nil:
-		return manifest.Head{}, err
+		return manifest.Manifest{}, err
 	case h.Version.Incarnation > a.number:
 		return h, fleet.NewError(fleet.ErrDenied, "incarnation", "the manifest is from incarnation %d, but this node follows %d: a new incarnation requires a statement signed by the recovery key", h.Version.Incarnation, a.number)
 	case h.Version.Incarnation < a.number:
@@ -82,7 +82,7 @@ func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Head, error
 }
 
 // verifyAnyIncarnation verifies a stored manifest, which stays valid after its incarnation ends.
-func (s *Store) verifyAnyIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
+func (s *Store) verifyAnyIncarnation(signed fleet.SignedManifest) (manifest.Manifest, error) {
 	var firstErr error
 	for _, a := range slices.Backward(s.anchors) {
 		h, err := manifest.Verify(signed, a.keys)
@@ -96,7 +96,7 @@ func (s *Store) verifyAnyIncarnation(signed fleet.SignedManifest) (manifest.Head
 	if firstErr == nil {
 		firstErr = fleet.NewError(fleet.ErrDenied, "incarnation", "the stored manifest is from an unknown incarnation")
 	}
-	return manifest.Head{}, firstErr
+	return manifest.Manifest{}, firstErr
 }
 
 // restoreAnchors loads the stored incarnation statements.

@@ -61,7 +61,7 @@ func (l *recoverable) statement(number uint64, signer ed25519.PrivateKey) *fleet
 func (l *recoverable) manifestAt(incarnation, generation uint64, host fleet.HostName) fleet.SignedManifest {
 	l.t.Helper()
 	first := l.manifest(fleet.ManifestConfig, generation, oneTenant(hosts("acme", host)))
-	var h manifest.Head
+	var h manifest.Manifest
 	if err := fleet.DecodeStrict(first.Manifest, &h); err != nil {
 		l.t.Fatal(err)
 	}
@@ -164,7 +164,7 @@ func TestIncarnation_RevokesManifestKey(t *testing.T) {
 		}
 	}
 	// An unseen manifest of another kind signed by the old key is rejected too.
-	var h manifest.Head
+	var h manifest.Manifest
 	if err := fleet.DecodeStrict(l.manifest(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))).Manifest, &h); err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestIncarnation_ServesEarlierStateAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.key = fresh
-	missing := l.sign(manifest.Head{Group: group, Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
+	missing := l.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
 	l.offer(e, l.statement(2, l.recovery), missing) // its blobs are unavailable
 	l.assertServes(e, "one.example.com")
 	l.assertServes(l.start(), "one.example.com")

@@ -28,7 +28,7 @@ const loadConcurrency = 8
 
 // tree is the loaded content of an accepted manifest.
 type tree struct {
-	manifest manifest.Head
+	manifest manifest.Manifest
 	signed   fleet.SignedManifest
 	tenants  map[fleet.TenantID]tenantBundle
 	// index lists the blobs of the tree, which are retained on disk.
@@ -131,7 +131,7 @@ type loader struct {
 }
 
 // load loads and validates the tree of h. An invalid bundle is rejected without affecting other tenants.
-func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
+func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Manifest) (*tree, error) {
 	if h.Kind == fleet.ManifestKillSwitch {
 		return l.loadSwitches(ctx, s, h)
 	}

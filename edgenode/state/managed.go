@@ -51,7 +51,7 @@ func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.Si
 
 // loadManaged verifies, fetches and compiles the release that h assigns to this node. A withdrawn release is never
 // loaded again by this worker, regardless of later manifests.
-func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
+func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manifest.Manifest) (*tree, error) {
 	signed, blobs, err := l.managedBundle(ctx, h.Root)
 	if err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func (s *Store) managed() *waf.Managed {
 }
 
 // loadSwitches loads and validates the kill switches in h that apply to this node.
-func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
+func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h manifest.Manifest) (*tree, error) {
 	raw, err := l.blob(ctx, h.Root)
 	if err != nil {
 		return nil, err

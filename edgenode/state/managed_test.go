@@ -75,7 +75,7 @@ func (v *vendor) manifest(generation uint64, b fleet.ManagedBundle) fleet.Signed
 	}
 	root := fleet.DigestOf(raw)
 	v.blobs[root] = raw
-	return v.sign(manifest.Head{Group: group, Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
+	return v.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
 }
 
 func (v *vendor) open(dir string) edge {
@@ -239,7 +239,7 @@ func TestApply_KillSwitches(t *testing.T) {
 		raw := step.bundle.Encode()
 		root := fleet.DigestOf(raw)
 		c.blobs[root] = raw
-		reports := c.apply(e, nil, c.sign(manifest.Head{Group: group, Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
+		reports := c.apply(e, nil, c.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
 		if len(reports) != 1 || (reports[0].Reason != "") != step.rejected {
 			t.Errorf("%s: %+v", step.name, reports)
 		}

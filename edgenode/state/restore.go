@@ -125,7 +125,7 @@ func (s *Store) restorePartial(ctx context.Context, l loader, kind fleet.Manifes
 
 // restorePrevious retains the blobs of h as the fallback if its index is intact. It usually does not decode the
 // bundles, so it assumes that they need every stored group key.
-func (s *Store) restorePrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Head) bool {
+func (s *Store) restorePrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Manifest) bool {
 	if h.Kind == fleet.ManifestLists || h.Kind == fleet.ManifestKillSwitch { // these kinds have blobs that are not in an index
 		l.served = s.current[h.Kind]
 		t, err := l.load(ctx, signed, h)
@@ -151,20 +151,20 @@ func (s *Store) restorePrevious(ctx context.Context, l loader, signed fleet.Sign
 	return true
 }
 
-func (s *Store) unloadableManifest(kind fleet.ManifestKind) manifest.Head {
+func (s *Store) unloadableManifest(kind fleet.ManifestKind) manifest.Manifest {
 	h := s.floor[kind]
 	h.Kind = kind
 	return h
 }
 
 // verifyStored verifies a stored manifest as strictly as a received manifest.
-func (s *Store) verifyStored(signed fleet.SignedManifest, kind fleet.ManifestKind) (manifest.Head, error) {
+func (s *Store) verifyStored(signed fleet.SignedManifest, kind fleet.ManifestKind) (manifest.Manifest, error) {
 	h, err := s.verifyAnyIncarnation(signed)
 	if err != nil {
-		return manifest.Head{}, err
+		return manifest.Manifest{}, err
 	}
 	if h.Kind != kind {
-		return manifest.Head{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a manifest of kind %s is stored as %s", h.Kind, kind)
+		return manifest.Manifest{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a manifest of kind %s is stored as %s", h.Kind, kind)
 	}
 	return h, s.checkAudience(h)
 }

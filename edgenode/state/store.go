@@ -86,7 +86,7 @@ type Store struct {
 	// published contains the trees of the current snapshot.
 	published map[fleet.ManifestKind]*tree
 	// floor is the highest manifest ever accepted, even if its blobs are corrupt. Older manifests are rejected.
-	floor map[fleet.ManifestKind]manifest.Head
+	floor map[fleet.ManifestKind]manifest.Manifest
 	// retainedBlobs is the number of blobs that the last sweep retained.
 	retainedBlobs int
 	// applyCount is the number of manifest sets applied.
@@ -111,7 +111,7 @@ func Open(o Options) (*Store, error) {
 		options: o, disk: d, writeLock: newWriteLock(),
 		reports: map[fleet.ManifestKind]fleet.ManifestReport{},
 		keys:    keyset{},
-		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{}, floor: map[fleet.ManifestKind]manifest.Head{},
+		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{}, floor: map[fleet.ManifestKind]manifest.Manifest{},
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.ManifestKeys}}
@@ -140,7 +140,7 @@ func (s *Store) Reports() []fleet.ManifestReport {
 
 // report records the outcome of h. An unchanged outcome retains its timestamp, so a manifest rejected at every poll
 // counts as one rejection.
-func (s *Store) report(h manifest.Head, reason string) fleet.ManifestReport {
+func (s *Store) report(h manifest.Manifest, reason string) fleet.ManifestReport {
 	r := fleet.ManifestReport{Kind: h.Kind, Version: h.Version, Root: h.Root, Reason: reason}
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
@@ -179,7 +179,7 @@ func (s *Store) neededEpochs() map[uint64]bool {
 }
 
 // checkAudience returns an error unless h is addressed to this node or its group.
-func (s *Store) checkAudience(h manifest.Head) error {
+func (s *Store) checkAudience(h manifest.Manifest) error {
 	if h.Node == s.options.Node || h.Node == "" && h.Group == s.options.Group {
 		return nil
 	}

@@ -101,10 +101,10 @@ func (c *control) manifest(kind fleet.ManifestKind, generation uint64, bundles m
 		c.t.Fatal(err)
 	}
 	maps.Copy(c.blobs, tree.Blobs)
-	return c.sign(manifest.Head{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
+	return c.sign(manifest.Manifest{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
 }
 
-func (c *control) sign(h manifest.Head) fleet.SignedManifest {
+func (c *control) sign(h manifest.Manifest) fleet.SignedManifest {
 	c.t.Helper()
 	s, err := manifest.Sign(h, c.key)
 	if err != nil {
@@ -320,7 +320,7 @@ func TestApply_RejectsBadManifest(t *testing.T) {
 		signed       fleet.SignedManifest
 	}{
 		{"signed by another cluster", "not signed", foreign.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
-		{"another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
+		{"another group", "this is node edge-1", c.sign(manifest.Manifest{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
 		{"host in two tenants", "two tenants", c.manifest(fleet.ManifestConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
 	}
 	for _, tt := range tests {

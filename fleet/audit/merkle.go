@@ -1,8 +1,8 @@
-// Package audit has the forms in which the audit chain leaves the state: sealed segments, inclusion proofs, and
-// exports that are verified offline.
+// Package audit encodes and verifies archived audit log segments, Merkle inclusion proofs, and exports for offline
+// verification.
 //
-// It owns bytes and their verification, and no disk, network or key: auditors run the same code as members. Whatever
-// was edited, removed, inserted, reordered, cut off or forged is ErrCorrupt, and the error names the first bad place.
+// It does not access disks, the network or private keys, so auditors run the same code as members. Edited, removed,
+// inserted, reordered, truncated or forged data results in fleet.ErrCorrupt with the location of the first problem.
 package audit
 
 import (
@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The hashes of leaves and inner nodes differ in kind (RFC 6962, section 2.1), so that neither passes for the other.
+// Leaves and inner nodes use different hash prefixes to prevent second-preimage attacks (RFC 6962, section 2.1).
 const (
 	leafPrefix  = 0
 	innerPrefix = 1
@@ -30,10 +30,10 @@ func inner(left, right node) node {
 	return sha256.Sum256(append(b, right[:]...))
 }
 
-// split is where a tree of n > 1 leaves divides: the largest power of two below n.
+// split returns the size of the left subtree for n > 1 leaves: the largest power of two below n.
 func split(n int) int { return 1 << (bits.Len(uint(n-1)) - 1) }
 
-// Root is the root of the Merkle tree over the hashes of entries, in hex.
+// Root returns the hex-encoded root of the Merkle tree over hashes.
 func Root(hashes []string) string {
 	if len(hashes) == 0 {
 		return ""
@@ -50,7 +50,7 @@ func root(hashes []string) node {
 	return inner(root(hashes[:k]), root(hashes[k:]))
 }
 
-// Prove is the proof that hashes[i] is in the tree: the neighbours on the way to the root, from the leaf up.
+// Prove returns the inclusion proof for hashes[i]: the sibling hashes from the leaf up to the root.
 func Prove(hashes []string, i int) []string {
 	if len(hashes) <= 1 {
 		return nil
@@ -62,32 +62,32 @@ func Prove(hashes []string, i int) []string {
 	return append(Prove(hashes[k:], i-k), Root(hashes[:k]))
 }
 
-// CheckProof verifies that the entry with that hash is number i of the n entries under root.
+// CheckProof verifies that hash is leaf i of the tree with n leaves and the root want.
 func CheckProof(hash string, i, n int, proof []string, want string) error {
-	got, err := climb(hash, i, n, proof)
+	got, err := rootFromProof(hash, i, n, proof)
 	if err == nil && hex.EncodeToString(got[:]) != want {
 		err = fleet.NewError(fleet.ErrCorrupt, "proof", "the proof does not lead to the signed root")
 	}
 	return err
 }
 
-func climb(hash string, i, n int, proof []string) (node, error) {
+func rootFromProof(hash string, i, n int, proof []string) (node, error) {
 	if i < 0 || i >= n || n == 1 && len(proof) != 0 || n > 1 && len(proof) == 0 {
 		return node{}, fleet.NewError(fleet.ErrCorrupt, "proof", "the proof has the wrong length for entry %d of %d", i+1, n)
 	}
 	if n == 1 {
 		return leaf(hash), nil
 	}
-	var side node
+	var sibling node
 	last := len(proof) - 1
-	if b, err := hex.DecodeString(proof[last]); err != nil || copy(side[:], b) != sha256.Size || len(b) != sha256.Size {
-		return node{}, fleet.NewError(fleet.ErrCorrupt, "proof", "the proof holds something that is no hash")
+	if b, err := hex.DecodeString(proof[last]); err != nil || copy(sibling[:], b) != sha256.Size || len(b) != sha256.Size {
+		return node{}, fleet.NewError(fleet.ErrCorrupt, "proof", "the proof contains an invalid hash")
 	}
 	k := split(n)
 	if i < k {
-		below, err := climb(hash, i, k, proof[:last])
-		return inner(below, side), err
+		subtree, err := rootFromProof(hash, i, k, proof[:last])
+		return inner(subtree, sibling), err
 	}
-	below, err := climb(hash, i-k, n-k, proof[:last])
-	return inner(side, below), err
+	subtree, err := rootFromProof(hash, i-k, n-k, proof[:last])
+	return inner(sibling, subtree), err
 }

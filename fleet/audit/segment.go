@@ -8,30 +8,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// segmentFormat is the version of a segment's file: a header line, then one entry a line.
+// segmentFormat is the version of the segment file format: a header line, then one entry per line.
 const segmentFormat = 1
 
-// MaxSegmentBytes bounds a segment's entries; one entry that is larger is a segment of its own.
+// MaxSegmentBytes is the maximum size of a segment's entries. A larger entry gets a separate segment.
 const MaxSegmentBytes = 4 << 20
 
-// MaxLine bounds one line: before and after of an entry come from commands of at most 4 MiB each.
+// MaxLine is the maximum size of a line in bytes. An entry's Before and After come from commands of up to 4 MiB each.
 const MaxLine = 16 << 20
 
-// header is the first line of a segment's file. Everything in it also stands in the state's row.
+// header is the first line of a segment file. It can be derived from the segment's fleet.AuditSegment record.
 type header struct {
-	Segment int             `json:"segment"`
+	// Segment is the version of the file format.
+	Segment int `json:"segment"`
+	// Cluster is the ID of the cluster.
 	Cluster fleet.ClusterID `json:"cluster"`
-	From    uint64          `json:"from"`
-	To      uint64          `json:"to"`
-	Prev    string          `json:"prev"`
-	Hash    string          `json:"hash"`
-	Count   uint64          `json:"count"`
-	// Digest is the SHA-256 of what follows the header.
+	// From is the sequence number of the first entry.
+	From uint64 `json:"from"`
+	// To is the sequence number of the last entry.
+	To uint64 `json:"to"`
+	// Prev is the hash of the entry that precedes the segment.
+	Prev string `json:"prev"`
+	// Hash is the hash of the last entry.
+	Hash string `json:"hash"`
+	// Count is the number of entries.
+	Count uint64 `json:"count"`
+	// Digest is the SHA-256 of the rest of the file.
 	Digest fleet.Digest `json:"digest"`
 }
 
-// Line is an entry as it stands in segments and exports.
-func Line(e fleet.AuditEntry) ([]byte, error) {
+// EncodeEntry returns e as a line of a segment file.
+func EncodeEntry(e fleet.AuditEntry) ([]byte, error) {
 	b, err := json.Marshal(e)
 	if err != nil {
 		return nil, fmt.Errorf("encode audit entry %d: %w", e.Seq, err)
@@ -39,7 +46,7 @@ func Line(e fleet.AuditEntry) ([]byte, error) {
 	return append(b, '\n'), nil
 }
 
-// Hashes are the hashes of entries, in order: the leaves of their Merkle tree.
+// Hashes returns the hashes of entries, the leaves of their Merkle tree.
 func Hashes(entries []fleet.AuditEntry) []string {
 	hs := make([]string, len(entries))
 	for i, e := range entries {
@@ -48,23 +55,24 @@ func Hashes(entries []fleet.AuditEntry) []string {
 	return hs
 }
 
-// Seal makes a segment of consecutive entries: its row without a signature, and its file. Every member makes the same.
-func Seal(cluster fleet.ClusterID, entries []fleet.AuditEntry) (fleet.AuditSegment, []byte, error) {
-	return SealSlowly(cluster, entries, func() {})
+// BuildSegment returns the unsigned record and the file for a segment of consecutive entries. The output is
+// deterministic.
+func BuildSegment(cluster fleet.ClusterID, entries []fleet.AuditEntry) (fleet.AuditSegment, []byte, error) {
+	return BuildSegmentPaced(cluster, entries, func() {})
 }
 
-// restEvery is after how many entries, half a millisecond's work, SealSlowly rests.
-const restEvery = 32
+// pauseInterval is the number of entries between pauses in BuildSegmentPaced, about half a millisecond of work.
+const pauseInterval = 32
 
-// SealSlowly is Seal for members, which all seal at the same moment, and serve requests meanwhile: rest is called now and
-// then.
-func SealSlowly(cluster fleet.ClusterID, entries []fleet.AuditEntry, rest func()) (fleet.AuditSegment, []byte, error) {
+// BuildSegmentPaced is like BuildSegment but calls pause periodically. All members archive at the same time, so they
+// must yield to request handling.
+func BuildSegmentPaced(cluster fleet.ClusterID, entries []fleet.AuditEntry, pause func()) (fleet.AuditSegment, []byte, error) {
 	var body bytes.Buffer
 	for i, e := range entries {
-		if i%restEvery == restEvery-1 {
-			rest()
+		if i%pauseInterval == pauseInterval-1 {
+			pause()
 		}
-		b, err := Line(e)
+		b, err := EncodeEntry(e)
 		if err != nil {
 			return fleet.AuditSegment{}, nil, err
 		}
@@ -75,11 +83,11 @@ func SealSlowly(cluster fleet.ClusterID, entries []fleet.AuditEntry, rest func()
 		From: first.Seq, To: last.Seq, Prev: first.Prev, Hash: last.Hash, Bytes: int64(body.Len()), Digest: fleet.DigestOf(body.Bytes()),
 		Checkpoint: fleet.AuditCheckpoint{Cluster: cluster, From: first.Seq, Seq: last.Seq, Hash: last.Hash, Root: Root(Hashes(entries))},
 	}
-	head, err := headerOf(s)
-	return s, append(head, body.Bytes()...), err
+	headerLine, err := encodeHeader(s)
+	return s, append(headerLine, body.Bytes()...), err
 }
 
-func headerOf(s fleet.AuditSegment) ([]byte, error) {
+func encodeHeader(s fleet.AuditSegment) ([]byte, error) {
 	b, err := json.Marshal(header{
 		Segment: segmentFormat, Cluster: s.Checkpoint.Cluster, From: s.From, To: s.To, Prev: s.Prev, Hash: s.Hash, Count: s.To - s.From + 1, Digest: s.Digest,
 	})
@@ -89,20 +97,20 @@ func headerOf(s fleet.AuditSegment) ([]byte, error) {
 	return append(b, '\n'), nil
 }
 
-// CheckSegment compares a file with its row: ErrCorrupt unless it is, byte for byte, the file that was sealed.
+// CheckSegment returns ErrCorrupt unless file matches the record s byte for byte.
 func CheckSegment(s fleet.AuditSegment, file []byte) error {
-	head, err := headerOf(s)
+	headerLine, err := encodeHeader(s)
 	if err != nil {
 		return err
 	}
-	body, ok := bytes.CutPrefix(file, head)
+	body, ok := bytes.CutPrefix(file, headerLine)
 	if !ok || fleet.DigestOf(body) != s.Digest {
-		return fleet.NewError(fleet.ErrCorrupt, "segment", "the file of the audit entries %d to %d is damaged: its digest is not %s", s.From, s.To, s.Digest)
+		return fleet.NewError(fleet.ErrCorrupt, "segment", "the file of audit entries %d to %d is corrupt: its digest is not %s", s.From, s.To, s.Digest)
 	}
 	return nil
 }
 
-// ReadSegment checks a file against its row and returns its entries.
+// ReadSegment checks file against the record s and returns its entries.
 func ReadSegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) {
 	if err := CheckSegment(s, file); err != nil {
 		return nil, err
@@ -117,13 +125,13 @@ func ReadSegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) 
 		entries = append(entries, e)
 	}
 	if uint64(len(entries)) != s.To-s.From+1 || entries[0].Seq != s.From || entries[0].Prev != s.Prev || entries[len(entries)-1].Hash != s.Hash {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "the audit segment from %d to %d does not hold these entries", s.From, s.To)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "the audit segment from %d to %d does not contain the expected entries", s.From, s.To)
 	}
 	return entries, nil
 }
 
-// OpenSegment is ReadSegment, and checks the chain and the root of the checkpoint too.
-func OpenSegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) {
+// VerifySegment is like ReadSegment but also verifies the hash chain and the checkpoint's Merkle root.
+func VerifySegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) {
 	entries, err := ReadSegment(s, file)
 	if err != nil {
 		return nil, err
@@ -132,7 +140,7 @@ func OpenSegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) 
 		return nil, err
 	}
 	if Root(Hashes(entries)) != s.Checkpoint.Root {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "the audit entries %d to %d are not those under the signed root", s.From, s.To)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "audit entries %d to %d do not match the signed root", s.From, s.To)
 	}
 	return entries, nil
 }

@@ -1,8 +1,8 @@
-// Package bundle builds and reads the content-addressed trees that heads point at.
+// Package bundle builds and reads the content-addressed trees that manifests refer to.
 //
-// A tree has three levels: a root that names up to 256 shard manifests, manifests that name tenants' bundles, and one
-// bundle a tenant. One tenant's change moves one bundle, one manifest and the root. The same bundles give the same
-// root on every member. It does no I/O: readers pass a function that fetches a blob.
+// A tree has three levels: a root that lists up to 256 shards, shards that list tenant bundles, and one bundle per
+// tenant. A change to one tenant replaces one bundle, one shard and the root. Building is deterministic, so all members
+// compute the same root. The package performs no I/O. Readers supply a [Fetch] function.
 package bundle
 
 import (
@@ -19,19 +19,22 @@ import (
 
 const format = 1
 
-// maxManifest bounds a root or manifest, in bytes.
-const maxManifest = 32 << 20
+// maxIndexBytes is the maximum size of a root or shard.
+const maxIndexBytes = 32 << 20
 
 type root struct {
-	Format int                     `json:"format"`
+	// Format is the version of the tree format.
+	Format int `json:"format"`
+	// Shards is the digest of each shard by name.
 	Shards map[string]fleet.Digest `json:"shards"`
 }
 
-type manifest struct {
+type shard struct {
+	// Tenants is the digest of each tenant's bundle.
 	Tenants map[fleet.TenantID]fleet.Digest `json:"tenants"`
 }
 
-// Tree is a built tree: its root and every blob by digest, the root's own included.
+// Tree is a built tree. Blobs contains every blob by digest, including the root.
 type Tree struct {
 	Root  fleet.Digest
 	Blobs map[fleet.Digest][]byte
@@ -41,14 +44,14 @@ type Tree struct {
 type Leaf struct {
 	Digest fleet.Digest
 	Bytes  []byte
-	// Parts are blobs that the bundle names itself.
+	// Parts contains additional blobs that the bundle refers to.
 	Parts []Leaf
 }
 
-// NewLeaf is the leaf of an encoded bundle.
+// NewLeaf returns the leaf for an encoded bundle.
 func NewLeaf(b []byte, parts ...Leaf) Leaf { return Leaf{fleet.DigestOf(b), b, parts} }
 
-// Build makes the tree of the tenants' encoded bundles.
+// Build returns the tree for the tenants' encoded bundles.
 func Build(bundles map[fleet.TenantID][]byte) (Tree, error) {
 	leaves := make(map[fleet.TenantID]Leaf, len(bundles))
 	for tenant, b := range bundles {
@@ -57,17 +60,17 @@ func Build(bundles map[fleet.TenantID][]byte) (Tree, error) {
 	return Assemble(leaves)
 }
 
-// Assemble makes the tree of leaves whose digests are known: most of a large fleet's are those of the tree before.
+// Assemble is like Build for leaves with precomputed digests. It avoids rehashing unchanged bundles.
 func Assemble(leaves map[fleet.TenantID]Leaf) (Tree, error) {
 	t := Tree{Blobs: make(map[fleet.Digest][]byte, len(leaves)+2)}
-	shards := map[string]manifest{}
+	shards := map[string]shard{}
 	for tenant, l := range leaves {
 		if len(l.Bytes) > fleet.MaxBundleBytes {
 			return Tree{}, fleet.NewError(fleet.ErrTooLarge, "bundle", "bundle of tenant %s has %d bytes; the limit is %d", tenant, len(l.Bytes), fleet.MaxBundleBytes)
 		}
-		name := shard(tenant)
+		name := shardName(tenant)
 		if shards[name].Tenants == nil {
-			shards[name] = manifest{Tenants: map[fleet.TenantID]fleet.Digest{}}
+			shards[name] = shard{Tenants: map[fleet.TenantID]fleet.Digest{}}
 		}
 		shards[name].Tenants[tenant] = l.Digest
 		t.Blobs[l.Digest] = l.Bytes
@@ -97,63 +100,63 @@ func (t Tree) add(b []byte) fleet.Digest {
 	return d
 }
 
-// shard is the first byte of the SHA-256 of the tenant's id, hex.
-func shard(id fleet.TenantID) string {
+// shardName returns the first byte of the SHA-256 of the tenant ID, hex-encoded.
+func shardName(id fleet.TenantID) string {
 	sum := sha256.Sum256([]byte(id))
 	return hex.EncodeToString(sum[:1])
 }
 
-// Fetch returns the blob with digest d; it may return any bytes: they are verified here.
+// Fetch returns the blob with digest d. The result is untrusted and is verified by this package.
 type Fetch func(d fleet.Digest) ([]byte, error)
 
-// Index says what a tree is made of. It is not changed once it is read.
+// Index lists the contents of a tree. It is immutable.
 type Index struct {
 	Root fleet.Digest
-	// Tenants are the bundles of the tenants.
+	// Tenants maps each tenant to the digest of its bundle.
 	Tenants map[fleet.TenantID]fleet.Digest
-	// manifests are those of the tree by digest.
-	manifests map[fleet.Digest]manifest
+	// shards contains the decoded shards by digest.
+	shards map[fleet.Digest]shard
 }
 
-// Read reads the root and the manifests of the tree below d. What the tree has in common with the one of before, which
-// may be nil, is neither fetched nor decoded again: a change of one tenant costs the root and one manifest.
-func Read(d fleet.Digest, before *Index, fetch Fetch) (*Index, error) {
-	if before == nil {
-		before = &Index{}
+// Read returns the index of the tree with root d. It reuses unchanged shards from prev, which may be nil, so a change
+// to one tenant fetches only the root and one shard.
+func Read(d fleet.Digest, prev *Index, fetch Fetch) (*Index, error) {
+	if prev == nil {
+		prev = &Index{}
 	}
-	if before.Root == d && d != "" {
-		return before, nil
+	if prev.Root == d && d != "" {
+		return prev, nil
 	}
 	r, err := readRoot(d, fetch)
 	if err != nil {
 		return nil, err
 	}
-	index := &Index{Root: d, Tenants: make(map[fleet.TenantID]fleet.Digest, len(before.Tenants)), manifests: make(map[fleet.Digest]manifest, len(r.Shards))}
+	index := &Index{Root: d, Tenants: make(map[fleet.TenantID]fleet.Digest, len(prev.Tenants)), shards: make(map[fleet.Digest]shard, len(r.Shards))}
 	for _, name := range slices.Sorted(maps.Keys(r.Shards)) {
-		m, known := before.manifests[r.Shards[name]]
+		m, known := prev.shards[r.Shards[name]]
 		if !known {
 			if err := read(r.Shards[name], fetch, &m); err != nil {
-				return nil, fmt.Errorf("read manifest %s: %w", name, err)
+				return nil, fmt.Errorf("read shard %s: %w", name, err)
 			}
 		}
 		for tenant := range m.Tenants {
-			if shard(tenant) != name {
+			if shardName(tenant) != name {
 				return nil, fleet.NewError(fleet.ErrCorrupt, "manifest", "tenant %s is listed in shard %s", tenant, name)
 			}
 		}
-		index.manifests[r.Shards[name]] = m
+		index.shards[r.Shards[name]] = m
 		maps.Copy(index.Tenants, m.Tenants)
 	}
 	return index, nil
 }
 
-// Blobs yields the digests of the whole tree.
+// Blobs yields the digests of the root, the shards and the bundles.
 func (i *Index) Blobs() iter.Seq[fleet.Digest] {
 	return func(yield func(fleet.Digest) bool) {
 		if !yield(i.Root) {
 			return
 		}
-		for d, m := range i.manifests {
+		for d, m := range i.shards {
 			if !yield(d) {
 				return
 			}
@@ -166,21 +169,21 @@ func (i *Index) Blobs() iter.Seq[fleet.Digest] {
 	}
 }
 
-// News yields the digests of the tree that the one of before does not have.
-func (i *Index) News(before *Index) iter.Seq[fleet.Digest] {
+// AddedSince yields the digests that are new compared with prev.
+func (i *Index) AddedSince(prev *Index) iter.Seq[fleet.Digest] {
 	return func(yield func(fleet.Digest) bool) {
-		if i.Root == before.Root || !yield(i.Root) {
+		if i.Root == prev.Root || !yield(i.Root) {
 			return
 		}
-		for d, m := range i.manifests {
-			if _, known := before.manifests[d]; known {
+		for d, m := range i.shards {
+			if _, known := prev.shards[d]; known {
 				continue
 			}
 			if !yield(d) {
 				return
 			}
 			for tenant, b := range m.Tenants {
-				if before.Tenants[tenant] != b && !yield(b) {
+				if prev.Tenants[tenant] != b && !yield(b) {
 					return
 				}
 			}
@@ -188,17 +191,17 @@ func (i *Index) News(before *Index) iter.Seq[fleet.Digest] {
 	}
 }
 
-// Of reads the bundle of one tenant in the tree below d, and of the rest of the tree only what leads there. It is nil
-// for a tenant that is not in the tree.
-func Of(tenant fleet.TenantID, d fleet.Digest, fetch Fetch) ([]byte, error) {
+// ReadTenant returns the bundle of one tenant in the tree with root d, or nil if the tree has none. It fetches only the
+// blobs on the path to that bundle.
+func ReadTenant(tenant fleet.TenantID, d fleet.Digest, fetch Fetch) ([]byte, error) {
 	r, err := readRoot(d, fetch)
 	if err != nil {
 		return nil, err
 	}
-	var m manifest
-	if at, ok := r.Shards[shard(tenant)]; ok {
+	var m shard
+	if at, ok := r.Shards[shardName(tenant)]; ok {
 		if err := read(at, fetch, &m); err != nil {
-			return nil, fmt.Errorf("read manifest %s: %w", shard(tenant), err)
+			return nil, fmt.Errorf("read shard %s: %w", shardName(tenant), err)
 		}
 	}
 	b, ok := m.Tenants[tenant]
@@ -218,7 +221,7 @@ func readRoot(d fleet.Digest, fetch Fetch) (root, error) {
 		return r, fmt.Errorf("read root: %w", err)
 	}
 	if r.Format != format {
-		return r, fleet.NewError(fleet.ErrInvalid, "format", "bundle tree has format %d; this version reads %d", r.Format, format)
+		return r, fleet.NewError(fleet.ErrInvalid, "format", "bundle tree has format %d; this version supports %d", r.Format, format)
 	}
 	return r, nil
 }
@@ -228,13 +231,13 @@ func read(d fleet.Digest, fetch Fetch, v any) error {
 	if err != nil {
 		return err
 	}
-	if len(b) > maxManifest {
-		return fleet.NewError(fleet.ErrTooLarge, "manifest", "manifest of %d bytes; the limit is %d", len(b), maxManifest)
+	if len(b) > maxIndexBytes {
+		return fleet.NewError(fleet.ErrTooLarge, "manifest", "tree index has %d bytes; the limit is %d", len(b), maxIndexBytes)
 	}
 	return fleet.DecodeStrict(b, v)
 }
 
-// Blob fetches d and verifies its bytes; a difference is ErrCorrupt.
+// Blob fetches the blob with digest d. It returns ErrCorrupt if the content does not match.
 func Blob(d fleet.Digest, fetch Fetch) ([]byte, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err

@@ -31,7 +31,7 @@ func fetch(t bundle.Tree) bundle.Fetch {
 	}
 }
 
-func TestTreeRoundTrip(t *testing.T) {
+func TestTree_RoundTrip(t *testing.T) {
 	for _, n := range []int{0, 1, 1000} {
 		in := tenants(n)
 		tree, err := bundle.Build(in)
@@ -54,7 +54,7 @@ func TestTreeRoundTrip(t *testing.T) {
 	}
 }
 
-func TestOneTenantsChangeMovesThreeBlobs(t *testing.T) {
+func TestBuild_ChangeReplacesThreeBlobs(t *testing.T) {
 	in := tenants(1000)
 	before, err := bundle.Build(in)
 	if err != nil {
@@ -65,18 +65,18 @@ func TestOneTenantsChangeMovesThreeBlobs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	moved := 0
+	changed := 0
 	for d := range after.Blobs {
 		if _, ok := before.Blobs[d]; !ok {
-			moved++
+			changed++
 		}
 	}
-	if moved != 3 {
-		t.Errorf("%d blobs moved, want bundle, manifest and root", moved)
+	if changed != 3 {
+		t.Errorf("got %d changed blobs, want 3 (bundle, shard and root)", changed)
 	}
 }
 
-func TestOfTheNextTreeOnlyWhatChangedIsRead(t *testing.T) {
+func TestRead_FetchesOnlyChanges(t *testing.T) {
 	in := tenants(1000)
 	before, err := bundle.Build(in)
 	if err != nil {
@@ -101,7 +101,7 @@ func TestOfTheNextTreeOnlyWhatChangedIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	if fetched > 4 {
-		t.Errorf("%d blobs were fetched, want the root and the manifests of three tenants", fetched)
+		t.Errorf("fetched %d blobs, want at most 4 (root and three shards)", fetched)
 	}
 	want := map[fleet.TenantID]fleet.Digest{}
 	for id, b := range in {
@@ -123,11 +123,11 @@ func TestOfTheNextTreeOnlyWhatChangedIsRead(t *testing.T) {
 		}
 	}
 	if len(blobs) != len(after.Blobs) {
-		t.Errorf("%d blobs are listed, the tree has %d", len(blobs), len(after.Blobs))
+		t.Errorf("got %d listed blobs, want %d", len(blobs), len(after.Blobs))
 	}
 }
 
-func TestOneTenantsBundleIsReadWithoutTheOthers(t *testing.T) {
+func TestReadTenant(t *testing.T) {
 	tree, err := bundle.Build(tenants(1000))
 	if err != nil {
 		t.Fatal(err)
@@ -137,16 +137,16 @@ func TestOneTenantsBundleIsReadWithoutTheOthers(t *testing.T) {
 		fetched++
 		return fetch(tree)(d)
 	}
-	b, err := bundle.Of("t7", tree.Root, counting)
+	b, err := bundle.ReadTenant("t7", tree.Root, counting)
 	if err != nil || !bytes.Equal(b, tenants(1000)["t7"]) || fetched != 3 {
 		t.Errorf("got %q, %v with %d blobs fetched", b, err, fetched)
 	}
-	if b, err := bundle.Of("nobody", tree.Root, counting); b != nil || err != nil {
-		t.Errorf("a tenant that is not there: got %q, %v", b, err)
+	if b, err := bundle.ReadTenant("nobody", tree.Root, counting); b != nil || err != nil {
+		t.Errorf("unknown tenant: got %q, %v, want nil", b, err)
 	}
 }
 
-func TestReadRefuses(t *testing.T) {
+func TestRead_RejectsInvalidInput(t *testing.T) {
 	tree, err := bundle.Build(tenants(3))
 	if err != nil {
 		t.Fatal(err)
@@ -157,12 +157,12 @@ func TestReadRefuses(t *testing.T) {
 		return b, nil
 	}
 	if _, err := bundle.Read(tree.Root, nil, corrupt); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("a changed blob: got %v", err)
+		t.Errorf("tampered blob: got %v, want ErrCorrupt", err)
 	}
 	if _, err := bundle.Read("sha256:../../etc/passwd", nil, fetch(tree)); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("a digest that is none: got %v", err)
+		t.Errorf("malformed digest: got %v, want ErrInvalid", err)
 	}
 	if _, err := bundle.Build(map[fleet.TenantID][]byte{"t": make([]byte, fleet.MaxBundleBytes+1)}); !errors.Is(err, fleet.ErrTooLarge) {
-		t.Errorf("an oversized bundle: got %v", err)
+		t.Errorf("oversized bundle: got %v, want ErrTooLarge", err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-func TestAnAssignmentIsForOneNodeAndOneUseOfTheKey(t *testing.T) {
+func TestVerifyAssignment(t *testing.T) {
 	pub, key, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -25,21 +25,21 @@ func TestAnAssignmentIsForOneNodeAndOneUseOfTheKey(t *testing.T) {
 	}
 	keys := []ed25519.PublicKey{pub}
 	if got, err := manifest.VerifyAssignment(s, "edge-1", keys); err != nil || got != a {
-		t.Errorf("got %+v, %v", got, err)
+		t.Errorf("got %+v, %v, want the signed assignment", got, err)
 	}
 	if _, err := manifest.VerifyAssignment(s, "edge-2", keys); !errors.Is(err, fleet.ErrDenied) {
-		t.Errorf("another node: %v", err)
+		t.Errorf("other node: got %v, want ErrDenied", err)
 	}
 	if _, err := manifest.Verify(fleet.SignedManifest{Manifest: s.Assignment, KeyID: s.KeyID, Signature: s.Signature}, keys); !errors.Is(err, fleet.ErrDenied) {
-		t.Errorf("as a head: %v", err)
+		t.Errorf("verified as a manifest: got %v, want ErrDenied", err)
 	}
 	s.Assignment = append([]byte(nil), s.Assignment...)
 	s.Assignment[10]++
 	if _, err := manifest.VerifyAssignment(s, "edge-1", keys); !errors.Is(err, fleet.ErrDenied) {
-		t.Errorf("changed: %v", err)
+		t.Errorf("tampered: got %v, want ErrDenied", err)
 	}
 	a.Expires = time.Time{}
 	if _, err := manifest.SignAssignment(a, key); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("a switch for ever: %v", err)
+		t.Errorf("switch without expiry: got %v, want ErrInvalid", err)
 	}
 }

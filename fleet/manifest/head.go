@@ -1,8 +1,8 @@
-// Package manifest signs, verifies and orders heads: the signed statements of what the nodes of a group, or one node,
-// must run, one per kind.
+// Package manifest signs, verifies and orders manifests. A manifest is a signed statement of the content of one kind
+// that a node group, or a single node, must run. The package also signs node assignments and incarnation statements.
 //
-// It owns the encoding and the rules of acceptance, not the keys' storage and not the transport. A head is safe to
-// receive from anybody: what counts is its signature and its place in the order (incarnation, generation).
+// Manifests can travel over untrusted transports. A node accepts a manifest only if its signature is valid and its
+// version (incarnation, generation) is newer than the current version.
 package manifest
 
 import (
@@ -15,97 +15,102 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Head states what must run. Exactly one of Node and Group is set.
-type Head struct {
-	Node    fleet.NodeID       `json:"node,omitempty"`
-	Group   fleet.GroupName    `json:"group,omitempty"`
-	Kind    fleet.ManifestKind `json:"kind"`
-	Version fleet.Version      `json:"version"`
+// Manifest specifies the content that a node or group must run. Exactly one of Node and Group is set.
+type Manifest struct {
+	// Node is the node that the manifest is addressed to.
+	Node fleet.NodeID `json:"node,omitempty"`
+	// Group is the node group that the manifest is addressed to.
+	Group fleet.GroupName `json:"group,omitempty"`
+	// Kind is killswitch, managed, certs, lists, ruleset or config.
+	Kind fleet.ManifestKind `json:"kind"`
+	// Version is the position of the manifest in the order of its kind.
+	Version fleet.Version `json:"version"`
 	// Root is the digest of the bundle tree to fetch.
 	Root fleet.Digest `json:"root"`
 }
 
-// context separates head signatures from any other use of the key.
-const context = "edgefleet head v1\x00"
+// manifestContext is the domain separation prefix for manifest signatures.
+const manifestContext = "edgefleet head v1\x00"
 
-// maxEncoded bounds what Verify looks at, in bytes.
+// maxEncoded is the maximum size of a signed payload in bytes.
 const maxEncoded = 4 << 10
 
-// Validate checks the invariants of h.
-func (h Head) Validate() error {
-	if (h.Node == "") == (h.Group == "") {
-		return fleet.Invalid("manifest", "a head names either a node or a group")
+// Validate checks the invariants of m.
+func (m Manifest) Validate() error {
+	if (m.Node == "") == (m.Group == "") {
+		return fleet.Invalid("manifest", "a manifest must be addressed to either a node or a group")
 	}
-	if h.Version.Incarnation == 0 || h.Version.Generation == 0 {
-		return fleet.Invalid("version", "incarnations and generations count from 1")
+	if m.Version.Incarnation == 0 || m.Version.Generation == 0 {
+		return fleet.Invalid("version", "incarnations and generations start at 1")
 	}
-	if err := h.Kind.Validate(); err != nil {
+	if err := m.Kind.Validate(); err != nil {
 		return err
 	}
-	return h.Root.Validate()
+	return m.Root.Validate()
 }
 
-// KeyID names a public key: the first 8 bytes of its SHA-256, hex.
+// KeyID returns the first 8 bytes of the SHA-256 of pub, hex-encoded.
 func KeyID(pub ed25519.PublicKey) string {
 	sum := sha256.Sum256(pub)
 	return hex.EncodeToString(sum[:8])
 }
 
-// Sign encodes and signs h. The same head and key give the same bytes on every member.
-func Sign(h Head, key ed25519.PrivateKey) (fleet.SignedManifest, error) {
-	if err := h.Validate(); err != nil {
-		return fleet.SignedManifest{}, fmt.Errorf("sign head: %w", err)
+// Sign encodes and signs m. The output is deterministic, so all members produce the same bytes.
+func Sign(m Manifest, key ed25519.PrivateKey) (fleet.SignedManifest, error) {
+	if err := m.Validate(); err != nil {
+		return fleet.SignedManifest{}, fmt.Errorf("sign manifest: %w", err)
 	}
-	b, err := json.Marshal(h)
+	b, err := json.Marshal(m)
 	if err != nil {
-		return fleet.SignedManifest{}, fmt.Errorf("sign head: %w", err)
+		return fleet.SignedManifest{}, fmt.Errorf("sign manifest: %w", err)
 	}
-	id, signature := signWith(key, context, b)
+	id, signature := signWith(key, manifestContext, b)
 	return fleet.SignedManifest{Manifest: b, KeyID: id, Signature: signature}, nil
 }
 
-// signWith signs b for one use, which context names, and names the key.
-func signWith(key ed25519.PrivateKey, context string, b []byte) (id string, signature []byte) {
+// signWith signs b with the given domain separation prefix and returns the key ID and signature.
+func signWith(key ed25519.PrivateKey, prefix string, b []byte) (id string, signature []byte) {
 	pub, _ := key.Public().(ed25519.PublicKey)
-	return KeyID(pub), ed25519.Sign(key, append([]byte(context), b...))
+	return KeyID(pub), ed25519.Sign(key, append([]byte(prefix), b...))
 }
 
-// verifyWith reports whether the key that id names is one of keys and signed b for the use that context names, else ErrDenied.
-func verifyWith(keys []ed25519.PublicKey, id, context string, b, signature []byte) error {
+// verifyWith returns ErrDenied unless the key with the given ID is in keys and signed b with the given prefix.
+func verifyWith(keys []ed25519.PublicKey, id, prefix string, b, signature []byte) error {
 	if len(b) > maxEncoded {
-		return fleet.NewError(fleet.ErrTooLarge, "manifest", "head of %d bytes; the limit is %d", len(b), maxEncoded)
+		return fleet.NewError(fleet.ErrTooLarge, "manifest", "the manifest has %d bytes; the limit is %d", len(b), maxEncoded)
 	}
 	for _, k := range keys {
-		if len(k) == ed25519.PublicKeySize && KeyID(k) == id && ed25519.Verify(k, append([]byte(context), b...), signature) {
+		if len(k) == ed25519.PublicKeySize && KeyID(k) == id && ed25519.Verify(k, append([]byte(prefix), b...), signature) {
 			return nil
 		}
 	}
-	return fleet.NewError(fleet.ErrDenied, "manifest", "head is not signed by a key of this cluster (key %q)", id)
+	return fleet.NewError(fleet.ErrDenied, "manifest", "manifest is not signed by a key of this cluster (key %q)", id)
 }
 
-// Verify returns the head in s if one of keys signed it, else ErrDenied. It does not check the order: see Accept.
-func Verify(s fleet.SignedManifest, keys []ed25519.PublicKey) (Head, error) {
-	if err := verifyWith(keys, s.KeyID, context, s.Manifest, s.Signature); err != nil {
-		return Head{}, err
+// Verify returns the manifest in s, or ErrDenied unless one of keys signed it. It does not check the version; see
+// [Accept].
+func Verify(s fleet.SignedManifest, keys []ed25519.PublicKey) (Manifest, error) {
+	if err := verifyWith(keys, s.KeyID, manifestContext, s.Manifest, s.Signature); err != nil {
+		return Manifest{}, err
 	}
-	var h Head
-	if err := fleet.DecodeStrict(s.Manifest, &h); err != nil {
-		return Head{}, fmt.Errorf("verify head: %w", err)
+	var m Manifest
+	if err := fleet.DecodeStrict(s.Manifest, &m); err != nil {
+		return Manifest{}, fmt.Errorf("verify manifest: %w", err)
 	}
-	return h, h.Validate()
+	return m, m.Validate()
 }
 
-// Accept reports whether a node whose current version and root of a kind are given may move to h: nil for a newer
-// head, ErrStale for an older one or the same again, ErrConflict for the same version with another root.
-func Accept(current fleet.Version, root fleet.Digest, h Head) error {
-	switch c := h.Version.Compare(current); {
+// Accept checks whether a node at the current version and root may apply m. It returns ErrStale if m is older or
+// identical, and ErrConflict if m has the same version but a different root.
+func Accept(current fleet.Version, root fleet.Digest, m Manifest) error {
+	switch c := m.Version.Compare(current); {
 	case c > 0:
 		return nil
-	case c == 0 && h.Root != root:
-		return fleet.NewError(fleet.ErrConflict, "manifest", "two heads of kind %s claim generation %d: %s and %s",
-			h.Kind, h.Version.Generation, root.Short(), h.Root.Short())
+	case c == 0 && m.Root != root:
+		return fleet.NewError(fleet.ErrConflict, "manifest", "two manifests of kind %s have generation %d: %s and %s",
+			m.Kind, m.Version.Generation, root.Short(), m.Root.Short())
 	default:
-		return fleet.NewError(fleet.ErrStale, "manifest", "head %d/%d of kind %s is not newer than %d/%d",
-			h.Version.Incarnation, h.Version.Generation, h.Kind, current.Incarnation, current.Generation)
+		return fleet.NewError(fleet.ErrStale, "manifest", "manifest %d/%d of kind %s is not newer than %d/%d",
+			m.Version.Incarnation, m.Version.Generation, m.Kind, current.Incarnation, current.Generation)
 	}
 }

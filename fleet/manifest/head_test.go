@@ -17,11 +17,11 @@ func key(b byte) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-func sample() manifest.Head {
-	return manifest.Head{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf([]byte("x"))}
+func sample() manifest.Manifest {
+	return manifest.Manifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf([]byte("x"))}
 }
 
-func TestSignedHeadVerifies(t *testing.T) {
+func TestVerify_RoundTrip(t *testing.T) {
 	k := key(1)
 	s, err := manifest.Sign(sample(), k)
 	if err != nil {
@@ -36,7 +36,7 @@ func TestSignedHeadVerifies(t *testing.T) {
 	}
 }
 
-func TestVerifyRefuses(t *testing.T) {
+func TestVerify_Rejects(t *testing.T) {
 	k := key(1)
 	pub := []ed25519.PublicKey{k.Public().(ed25519.PublicKey)}
 	good, err := manifest.Sign(sample(), k)
@@ -58,11 +58,11 @@ func TestVerifyRefuses(t *testing.T) {
 		in   fleet.SignedManifest
 		want error
 	}{
-		"a head of another key":              {foreign, fleet.ErrDenied},
-		"a head that claims the right key":   {renamed, fleet.ErrDenied},
-		"a changed head":                     {flipped, fleet.ErrDenied},
-		"a head larger than any head can be": {big, fleet.ErrTooLarge},
-		"an empty head":                      {fleet.SignedManifest{}, fleet.ErrDenied},
+		"unknown key":    {foreign, fleet.ErrDenied},
+		"spoofed key ID": {renamed, fleet.ErrDenied},
+		"tampered":       {flipped, fleet.ErrDenied},
+		"oversized":      {big, fleet.ErrTooLarge},
+		"empty":          {fleet.SignedManifest{}, fleet.ErrDenied},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := manifest.Verify(tc.in, pub); !errors.Is(err, tc.want) {
@@ -72,7 +72,7 @@ func TestVerifyRefuses(t *testing.T) {
 	}
 }
 
-func TestAcceptFollowsTheOrder(t *testing.T) {
+func TestAccept(t *testing.T) {
 	h := sample()
 	other := fleet.DigestOf([]byte("y"))
 	for name, tc := range map[string]struct {
@@ -80,12 +80,12 @@ func TestAcceptFollowsTheOrder(t *testing.T) {
 		root fleet.Digest
 		want error
 	}{
-		"the first head":                          {fleet.Version{}, "", nil},
-		"an older generation before it":           {fleet.Version{Incarnation: 1, Generation: 6}, other, nil},
-		"the same head again":                     {h.Version, h.Root, fleet.ErrStale},
-		"the same generation with another root":   {h.Version, other, fleet.ErrConflict},
-		"a newer generation before it":            {fleet.Version{Incarnation: 1, Generation: 8}, other, fleet.ErrStale},
-		"a newer incarnation with a lower number": {fleet.Version{Incarnation: 2, Generation: 1}, other, fleet.ErrStale},
+		"first manifest":                       {fleet.Version{}, "", nil},
+		"newer generation":                     {fleet.Version{Incarnation: 1, Generation: 6}, other, nil},
+		"duplicate":                            {h.Version, h.Root, fleet.ErrStale},
+		"same generation, different root":      {h.Version, other, fleet.ErrConflict},
+		"older generation":                     {fleet.Version{Incarnation: 1, Generation: 8}, other, fleet.ErrStale},
+		"older incarnation, higher generation": {fleet.Version{Incarnation: 2, Generation: 1}, other, fleet.ErrStale},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := manifest.Accept(tc.cur, tc.root, h); !errors.Is(err, tc.want) || (tc.want == nil && err != nil) {
@@ -102,7 +102,7 @@ func FuzzVerify(f *testing.F) {
 	f.Fuzz(func(t *testing.T, h []byte, id string, sig []byte) {
 		got, err := manifest.Verify(fleet.SignedManifest{Manifest: h, KeyID: id, Signature: sig}, []ed25519.PublicKey{k.Public().(ed25519.PublicKey)})
 		if err == nil && got.Validate() != nil {
-			t.Errorf("verified an invalid head %+v", got)
+			t.Errorf("verified an invalid manifest %+v", got)
 		}
 	})
 }

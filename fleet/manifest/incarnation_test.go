@@ -21,16 +21,16 @@ func statement(keys ...ed25519.PublicKey) manifest.Incarnation {
 	return i
 }
 
-func TestOnlyTheRecoveryKeyBeginsAnIncarnation(t *testing.T) {
+func TestVerifyIncarnation(t *testing.T) {
 	recoveryPub, recovery, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	headPub, headKey, err := ed25519.GenerateKey(nil)
+	manifestPub, manifestKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := statement(headPub)
+	want := statement(manifestPub)
 	s, err := manifest.SignIncarnation(want, recovery)
 	if err != nil {
 		t.Fatal(err)
@@ -42,42 +42,42 @@ func TestOnlyTheRecoveryKeyBeginsAnIncarnation(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	byHead, err := manifest.SignIncarnation(want, headKey)
+	byManifestKey, err := manifest.SignIncarnation(want, manifestKey)
 	if err != nil {
 		t.Fatal(err)
 	}
 	changed := fleet.SignedIncarnation{Statement: bytes.Replace(s.Statement, []byte(`"incarnation":2`), []byte(`"incarnation":3`), 1), Signature: s.Signature}
-	signedHead := fleet.SignedIncarnation{Statement: s.Statement, Signature: ed25519.Sign(recovery, append([]byte("edgefleet head v1\x00"), s.Statement...))}
+	wrongContext := fleet.SignedIncarnation{Statement: s.Statement, Signature: ed25519.Sign(recovery, append([]byte("edgefleet head v1\x00"), s.Statement...))}
 	for name, tt := range map[string]struct {
 		s       fleet.SignedIncarnation
 		key     []byte
 		cluster fleet.ClusterID
 	}{
-		"signed by the head key":               {byHead, recoveryPub, "c1"},
-		"a changed statement":                  {changed, recoveryPub, "c1"},
-		"a signature made for something else":  {signedHead, recoveryPub, "c1"},
-		"the statement of another cluster":     {s, recoveryPub, "c2"},
-		"a node that pinned no recovery key":   {s, nil, "c1"},
-		"a recovery key of the wrong size":     {s, recoveryPub[:31], "c1"},
-		"an empty statement":                   {fleet.SignedIncarnation{}, recoveryPub, "c1"},
-		"a key of the statement's own keys":    {byHead, recoveryPub, "c1"},
-		"a statement with a signature cut off": {fleet.SignedIncarnation{Statement: s.Statement, Signature: s.Signature[:10]}, recoveryPub, "c1"},
+		"signed by the manifest key": {byManifestKey, recoveryPub, "c1"},
+		"tampered statement":         {changed, recoveryPub, "c1"},
+		"wrong signature context":    {wrongContext, recoveryPub, "c1"},
+		"other cluster":              {s, recoveryPub, "c2"},
+		"no pinned recovery key":     {s, nil, "c1"},
+		"short recovery key":         {s, recoveryPub[:31], "c1"},
+		"empty statement":            {fleet.SignedIncarnation{}, recoveryPub, "c1"},
+		"self-signed":                {byManifestKey, recoveryPub, "c1"},
+		"truncated signature":        {fleet.SignedIncarnation{Statement: s.Statement, Signature: s.Signature[:10]}, recoveryPub, "c1"},
 	} {
 		if _, err := manifest.VerifyIncarnation(tt.s, tt.key, tt.cluster); !errors.Is(err, fleet.ErrDenied) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrDenied", name, err)
 		}
 	}
 	for name, bad := range map[string]manifest.Incarnation{
-		"no head keys": statement(), "the first incarnation": {Cluster: "c1", Number: 1, ManifestKeys: [][]byte{headPub}},
-		"a short key": {Cluster: "c1", Number: 2, ManifestKeys: [][]byte{headPub[:5]}}, "no cluster": {Number: 2, ManifestKeys: [][]byte{headPub}},
+		"no manifest keys": statement(), "first incarnation": {Cluster: "c1", Number: 1, ManifestKeys: [][]byte{manifestPub}},
+		"short key": {Cluster: "c1", Number: 2, ManifestKeys: [][]byte{manifestPub[:5]}}, "no cluster": {Number: 2, ManifestKeys: [][]byte{manifestPub}},
 	} {
 		if _, err := manifest.SignIncarnation(bad, recovery); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrInvalid", name, err)
 		}
 	}
 }
 
-func TestARecoveryKeyIsReadAndKnownByItsPublicHalf(t *testing.T) {
+func TestParseRecoveryKey(t *testing.T) {
 	pub, key, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -94,11 +94,11 @@ func TestARecoveryKeyIsReadAndKnownByItsPublicHalf(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := manifest.ParseRecoveryKey(file, other); !errors.Is(err, fleet.ErrDenied) {
-		t.Errorf("another cluster's: %v", err)
+		t.Errorf("key of another cluster: got %v, want ErrDenied", err)
 	}
 	for _, bad := range [][]byte{nil, []byte("x"), []byte("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n")} {
 		if _, err := manifest.ParseRecoveryKey(bad, nil); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want ErrInvalid", bad, err)
 		}
 	}
 }

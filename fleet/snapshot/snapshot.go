@@ -1,9 +1,8 @@
-// Package snapshot is the file format of a backup of the control plane's state: an envelope that says what is in it, and
-// the content, compressed.
+// Package snapshot implements the file format of control plane backups: a JSON envelope followed by the compressed
+// state.
 //
-// It owns the format, its checks and its limits; it knows nothing of the rows (package controlplane/state does) and
-// stores nothing. A file can be written and read as a stream of any length. What it holds are secrets in sealed form
-// only: without the key-encryption key of its cluster it restores nothing.
+// Files are written and read as streams. Package controlplane/state defines the rows of the content. Secrets in the
+// content are encrypted, so a restore requires the cluster's key-encryption key (KEK).
 package snapshot
 
 import (
@@ -22,73 +21,80 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Format is the version of the format: one line of JSON, the envelope, and behind it the content in gzip.
+// Format is the version of the file format: one line of JSON for the envelope, followed by the gzip-compressed content.
 const Format = 1
 
 const (
-	// MaxBytes bounds a file, and what a member takes for a restore.
+	// MaxBytes is the maximum size of a file that a member accepts for a restore.
 	MaxBytes = 1 << 30
-	// MaxContent bounds the content: what a file may grow to when it is read.
+	// MaxContent is the maximum size of the decompressed content in bytes.
 	MaxContent = 8 << 30
-	// maxEnvelope bounds the first line.
+	// maxEnvelope is the maximum size of the envelope line in bytes.
 	maxEnvelope = 64 << 10
 )
 
-// MediaType is the media type of a file.
+// MediaType is the media type of a snapshot file.
 const MediaType = "application/vnd.edgefleet.snapshot"
 
-// Envelope says what a snapshot is of.
+// Envelope is the metadata of a snapshot.
 type Envelope struct {
+	// Format is the version of the file format.
 	Format int `json:"format"`
-	// Cluster and Incarnation are the cluster's when the snapshot was taken.
-	Cluster     fleet.ClusterID `json:"cluster"`
-	Incarnation uint64          `json:"incarnation"`
-	// Index and Term are where in the log the state stands: everything acknowledged before Time is in it.
-	Index uint64    `json:"index"`
-	Term  uint64    `json:"term"`
-	Time  time.Time `json:"time"`
-	// Member took it, with this version of the software.
-	Member   fleet.MemberID `json:"member"`
-	Software string         `json:"software"`
-	// Bytes is the length of the content, Rows the number of rows by table.
-	Bytes int64          `json:"bytes"`
-	Rows  map[string]int `json:"rows"`
-	// StateHash is the SHA-256 of the content: the digest of the state, as 'cluster status --hash' shows it.
+	// Cluster is the ID of the cluster that the snapshot was taken from.
+	Cluster fleet.ClusterID `json:"cluster"`
+	// Incarnation is the cluster's incarnation at that time.
+	Incarnation uint64 `json:"incarnation"`
+	// Index is the last Raft log index that the snapshot includes.
+	Index uint64 `json:"index"`
+	// Term is the Raft term at that index.
+	Term uint64 `json:"term"`
+	// Time is when the snapshot was taken. All writes acknowledged before then are included.
+	Time time.Time `json:"time"`
+	// Member is the member that took the snapshot.
+	Member fleet.MemberID `json:"member"`
+	// Software is the version that the member ran.
+	Software string `json:"software"`
+	// Bytes is the size of the uncompressed content.
+	Bytes int64 `json:"bytes"`
+	// Rows is the number of rows per table.
+	Rows map[string]int `json:"rows"`
+	// StateHash is the SHA-256 of the content, as shown by 'fleetctl cluster status --hash'.
 	StateHash string `json:"state_hash"`
-	// SHA256 is the digest of this envelope without SHA256 and Seal; through StateHash it is one of the whole file.
+	// SHA256 is the checksum of the envelope, excluding this field and the seal. It covers the content through the
+	// state hash.
 	SHA256 string `json:"sha256"`
-	// Seal is SHA256 sealed by the key-encryption key: only a member of this cluster can have written the file.
+	// Seal is the checksum encrypted with the KEK. It proves that a member of the cluster wrote the file.
 	Seal fleet.Sealed `json:"seal"`
 }
 
-// Digest is what SHA256 has to be.
+// Digest computes the expected value of e.SHA256.
 func (e Envelope) Digest() string {
 	e.SHA256, e.Seal = "", fleet.Sealed{}
 	b, err := json.Marshal(e)
 	if err != nil {
-		panic(fmt.Sprintf("snapshot: encode the envelope: %v", err)) // it has no field that cannot be encoded
+		panic(fmt.Sprintf("snapshot: encode the envelope: %v", err)) // all fields are encodable
 	}
 	sum := sha256.Sum256(b)
 	return hex.EncodeToString(sum[:])
 }
 
-// check holds an envelope that was read against itself.
-func (e Envelope) check() error {
+// validate checks the format, checksum and limits of e.
+func (e Envelope) validate() error {
 	switch {
 	case e.Format != Format:
-		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot has the format %d; this version reads %d: use the version that wrote it, %.40q", e.Format, Format, e.Software)
+		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot has format %d, but this version supports %d: use the version that wrote it, %.40q", e.Format, Format, e.Software)
 	case e.SHA256 != e.Digest():
-		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's envelope was changed or damaged: its checksum does not match; use another snapshot")
+		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's envelope is corrupt: its checksum does not match; use another snapshot")
 	case e.Bytes < 0 || e.Bytes > MaxContent:
-		return fleet.NewError(fleet.ErrTooLarge, "snapshot", "the snapshot says that it holds %d bytes; the limit is %d", e.Bytes, int64(MaxContent))
+		return fleet.NewError(fleet.ErrTooLarge, "snapshot", "the snapshot declares %d bytes of content; the limit is %d", e.Bytes, int64(MaxContent))
 	}
 	return errors.Join(fleet.ValidateID("cluster", e.Cluster), fleet.ValidateID("member", e.Member))
 }
 
-// Write writes a snapshot. content writes the same bytes each time: it is called once for the envelope, and once for the
-// file. seal seals the digest; e says the rest.
+// Write writes a snapshot with the metadata in e and returns the completed envelope. It calls content twice, once to
+// hash and once to write, and both calls must produce the same bytes. seal encrypts the envelope's checksum.
 func Write(w io.Writer, e Envelope, seal func(digest string) (fleet.Sealed, error), content func(io.Writer) error) (Envelope, error) {
-	sum := newSummer(io.Discard)
+	sum := newHashWriter(io.Discard)
 	if err := content(sum); err != nil {
 		return e, fmt.Errorf("write snapshot: %w", err)
 	}
@@ -105,45 +111,45 @@ func Write(w io.Writer, e Envelope, seal func(digest string) (fleet.Sealed, erro
 	if _, err := w.Write(append(line, '\n')); err != nil {
 		return e, fmt.Errorf("write snapshot: %w", err)
 	}
-	packed, err := gzip.NewWriterLevel(w, gzip.BestSpeed)
+	compressed, err := gzip.NewWriterLevel(w, gzip.BestSpeed)
 	if err != nil {
 		return e, fmt.Errorf("write snapshot: %w", err)
 	}
-	again := newSummer(packed)
-	if err := errors.Join(content(again), packed.Close()); err != nil {
+	secondPass := newHashWriter(compressed)
+	if err := errors.Join(content(secondPass), compressed.Close()); err != nil {
 		return e, fmt.Errorf("write snapshot: %w", err)
 	}
-	if again.digest() != e.StateHash {
+	if secondPass.digest() != e.StateHash {
 		return e, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the content changed while it was written")
 	}
 	return e, nil
 }
 
-// Open reads the envelope and returns a reader of the content. The content is whole and right only if it was read to its
-// end, io.EOF, without an error: anything else wraps fleet.ErrCorrupt or fleet.ErrTooLarge.
+// Open reads the envelope and returns a reader for the content. The content is verified only once the reader returns
+// io.EOF. Integrity and size errors wrap fleet.ErrCorrupt and fleet.ErrTooLarge.
 func Open(r io.Reader) (Envelope, io.Reader, error) {
 	var e Envelope
 	in := bufio.NewReaderSize(r, maxEnvelope)
 	line, err := in.ReadSlice('\n')
 	if err != nil {
-		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "that is no snapshot: it does not begin with an envelope; 'fleetctl cluster snapshot save' makes one")
+		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "not a snapshot: the envelope is missing; create one with 'fleetctl cluster snapshot save'")
 	}
-	// Not strict: a later format says so in a field that this version knows.
+	// Allow unknown fields so that a newer format is reported as such.
 	if err := json.Unmarshal(line, &e); err != nil || e.Format == 0 {
-		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "that is no snapshot, or its envelope is damaged: 'fleetctl cluster snapshot save' makes one")
+		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "not a snapshot, or its envelope is corrupt: create one with 'fleetctl cluster snapshot save'")
 	}
-	if err := e.check(); err != nil {
+	if err := e.validate(); err != nil {
 		return e, nil, err
 	}
-	packed, err := gzip.NewReader(in)
+	compressed, err := gzip.NewReader(in)
 	if err != nil {
-		return e, nil, damaged(err)
+		return e, nil, corruptError(err)
 	}
-	sum := newSummer(io.Discard)
-	return e, &reader{envelope: e, r: packed, sum: sum}, nil
+	sum := newHashWriter(io.Discard)
+	return e, &reader{envelope: e, r: compressed, sum: sum}, nil
 }
 
-// Verify reads a whole snapshot and returns its envelope if every byte is as it was written.
+// Verify reads a whole snapshot, verifies its checksums and returns its envelope. It does not check the seal.
 func Verify(r io.Reader) (Envelope, error) {
 	e, content, err := Open(r)
 	if err != nil {
@@ -153,15 +159,15 @@ func Verify(r io.Reader) (Envelope, error) {
 	return e, err
 }
 
-func damaged(err error) error {
-	return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot is damaged or cut off (%v): use another one", err)
+func corruptError(err error) error {
+	return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot is corrupt or truncated (%v): use another snapshot", err)
 }
 
-// reader holds what it reads against the envelope.
+// reader verifies the content against the envelope while it is read.
 type reader struct {
 	envelope Envelope
 	r        io.Reader
-	sum      *summer
+	sum      *hashWriter
 }
 
 // Read implements io.Reader.
@@ -171,48 +177,48 @@ func (r *reader) Read(p []byte) (int, error) {
 		return 0, sumErr
 	}
 	if r.sum.n > r.envelope.Bytes {
-		return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot holds more than the %d bytes that its envelope says", r.envelope.Bytes)
+		return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot contains more than the %d bytes that its envelope declares", r.envelope.Bytes)
 	}
 	switch {
 	case errors.Is(err, io.EOF):
 		if r.sum.digest() != r.envelope.StateHash {
-			return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the content of the snapshot does not have the hash that its envelope says: use another one")
+			return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's content does not match the hash in its envelope: use another snapshot")
 		}
 		return n, io.EOF
 	case err != nil:
-		return 0, damaged(err)
+		return 0, corruptError(err)
 	}
 	return n, nil
 }
 
-// summer passes on what is written, and counts bytes and rows on the way.
-type summer struct {
+// hashWriter hashes the data written to w and counts its bytes and rows.
+type hashWriter struct {
 	w    io.Writer
 	hash hash.Hash
 	n    int64
 	rows map[string]int
-	// start is what is known of the line under way, as far as it may name the table.
+	// start is the beginning of the current line, up to maxRowPrefix bytes.
 	start []byte
 }
 
-func newSummer(w io.Writer) *summer {
-	return &summer{w: w, hash: sha256.New(), rows: map[string]int{}}
+func newHashWriter(w io.Writer) *hashWriter {
+	return &hashWriter{w: w, hash: sha256.New(), rows: map[string]int{}}
 }
 
-func (s *summer) digest() string { return hex.EncodeToString(s.hash.Sum(nil)) }
+func (s *hashWriter) digest() string { return hex.EncodeToString(s.hash.Sum(nil)) }
 
-// maxTable bounds the start of a row: {"table":"NAME".
-const maxTable = 80
+// maxRowPrefix is the maximum length of a row's {"table":"NAME" prefix.
+const maxRowPrefix = 80
 
 var tablePrefix = []byte(`{"table":"`)
 
 // Write implements io.Writer.
-func (s *summer) Write(p []byte) (int, error) {
+func (s *hashWriter) Write(p []byte) (int, error) {
 	s.hash.Write(p)
 	s.n += int64(len(p))
 	for rest := p; len(rest) > 0; {
 		line, after, ended := bytes.Cut(rest, []byte{'\n'})
-		if room := maxTable - len(s.start); room > 0 {
+		if room := maxRowPrefix - len(s.start); room > 0 {
 			s.start = append(s.start, line[:min(len(line), room)]...)
 		}
 		if ended {

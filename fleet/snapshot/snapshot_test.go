@@ -28,13 +28,13 @@ func seal(digest string) (fleet.Sealed, error) {
 	return fleet.Sealed{Key: "kek", Ciphertext: []byte(digest)}, nil
 }
 
-func written(t *testing.T) ([]byte, snapshot.Envelope) {
+func writeSnapshot(t *testing.T) ([]byte, snapshot.Envelope) {
 	t.Helper()
 	var b bytes.Buffer
 	e, err := snapshot.Write(&b, snapshot.Envelope{
 		Cluster: "c1", Incarnation: 3, Index: 77, Term: 4, Time: time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC), Member: "m1", Software: "test",
 	}, seal, func(w io.Writer) error {
-		for line := range strings.Lines(content) { // in pieces, as a state writes them
+		for line := range strings.Lines(content) { // write in fragments, like the state encoder
 			for part := range strings.SplitSeq(line, ":") {
 				sep := ":"
 				if strings.HasSuffix(part, "\n") {
@@ -53,15 +53,15 @@ func written(t *testing.T) ([]byte, snapshot.Envelope) {
 	return b.Bytes(), e
 }
 
-func TestWhatWasWrittenIsRead(t *testing.T) {
-	file, wrote := written(t)
+func TestSnapshot_RoundTrip(t *testing.T) {
+	file, wrote := writeSnapshot(t)
 	e, r, err := snapshot.Open(bytes.NewReader(file))
 	if err != nil {
 		t.Fatal(err)
 	}
 	got, err := io.ReadAll(r)
 	if err != nil || string(got) != content {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("got %q, %v, want the written content", got, err)
 	}
 	if diff := cmp.Diff(wrote, e); diff != "" {
 		t.Error(diff)
@@ -74,12 +74,12 @@ func TestWhatWasWrittenIsRead(t *testing.T) {
 		t.Error(diff)
 	}
 	if string(e.Seal.Ciphertext) != e.SHA256 || e.SHA256 != e.Digest() {
-		t.Error("the digest is not what was sealed")
+		t.Error("the seal does not contain the envelope's digest")
 	}
 }
 
-func TestEveryChangeOfTheContentIsFound(t *testing.T) {
-	file, wrote := written(t)
+func TestOpen_DetectsCorruption(t *testing.T) {
+	file, wrote := writeSnapshot(t)
 	for i := range file {
 		changed := bytes.Clone(file)
 		changed[i] ^= 0x20
@@ -89,25 +89,25 @@ func TestEveryChangeOfTheContentIsFound(t *testing.T) {
 			got, err = io.ReadAll(r)
 		}
 		if err == nil {
-			// The seal is for a member to open, and bits of gzip that pad or comment say nothing of the content.
+			// Only a member can check the seal, and gzip padding and header bits do not affect the content.
 			e.Seal = wrote.Seal
 			if !cmp.Equal(e, wrote) || string(got) != content {
-				t.Errorf("byte %d of %d was changed unseen", i, len(file))
+				t.Errorf("change at byte %d of %d was not detected", i, len(file))
 			}
 			continue
 		}
 		if !errors.Is(err, fleet.ErrCorrupt) && !errors.Is(err, fleet.ErrInvalid) && !errors.Is(err, fleet.ErrTooLarge) {
-			t.Errorf("byte %d: %v", i, err)
+			t.Errorf("byte %d: unexpected error %v", i, err)
 		}
 	}
 	for i := range file {
 		if _, err := snapshot.Verify(bytes.NewReader(file[:i])); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Fatalf("cut off after %d of %d bytes: %v", i, len(file), err)
+			t.Fatalf("truncated to %d of %d bytes: got %v, want ErrCorrupt", i, len(file), err)
 		}
 	}
 }
 
-func TestAContentThatIsLongerThanAnnouncedIsRefused(t *testing.T) {
+func TestVerify_RejectsOversizedContent(t *testing.T) {
 	var b bytes.Buffer
 	calls := 0
 	_, err := snapshot.Write(&b, snapshot.Envelope{Cluster: "c1", Member: "m1"}, seal, func(w io.Writer) error {
@@ -116,18 +116,18 @@ func TestAContentThatIsLongerThanAnnouncedIsRefused(t *testing.T) {
 		return err
 	})
 	if !errors.Is(err, fleet.ErrCorrupt) {
-		t.Fatalf("writing content that changes: %v", err)
+		t.Fatalf("Write with changing content: got %v, want ErrCorrupt", err)
 	}
 	if _, err := snapshot.Verify(&b); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("more than the %d bytes", len(content))) {
-		t.Errorf("reading it: %v", err)
+		t.Errorf("Verify: got %v, want a size error", err)
 	}
 }
 
-func TestWhatIsNoSnapshotIsSaid(t *testing.T) {
+func TestVerify_RejectsOtherFiles(t *testing.T) {
 	for _, in := range []string{"", "hello\n", "{}\n", `{"format":9}` + "\n", strings.Repeat("x", 1<<20)} {
 		_, err := snapshot.Verify(strings.NewReader(in))
 		if !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%.20q: %v", in, err)
+			t.Errorf("%.20q: got %v, want ErrCorrupt", in, err)
 		}
 	}
 }
@@ -145,7 +145,7 @@ func FuzzOpen(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		e, err := snapshot.Verify(bytes.NewReader(in))
 		if err == nil && e.SHA256 != e.Digest() {
-			t.Error("an envelope with a wrong checksum")
+			t.Error("accepted an envelope with a wrong checksum")
 		}
 	})
 }

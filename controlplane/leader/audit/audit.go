@@ -101,7 +101,7 @@ func (l *Loop) archive(ctx context.Context) error {
 		if len(entries) == 0 {
 			return nil
 		}
-		s, _, err := audit.SealSlowly(cluster.ID, entries, func() { time.Sleep(time.Millisecond) })
+		s, _, err := audit.BuildSegmentPaced(cluster.ID, entries, func() { time.Sleep(time.Millisecond) })
 		if err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ func (l *Loop) checkpoint(ctx context.Context) error {
 		return nil
 	}
 	cluster, _ := v.Cluster()
-	next, _, err := audit.Seal(cluster.ID, v.AuditAfter("", s.To, fleet.MaxAuditSegment))
+	next, _, err := audit.BuildSegment(cluster.ID, v.AuditAfter("", s.To, fleet.MaxAuditSegment))
 	if err != nil {
 		return err
 	}

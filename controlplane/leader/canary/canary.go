@@ -387,7 +387,7 @@ func (o *canaryObserver) runsChange(g fleet.GroupName, c fleet.TenantRollout, r 
 		for _, h := range r.Manifests {
 			if h.Kind == kind && h.Reason == "" {
 				// on error the tree is outdated, and a later report has the current tree
-				if raw, err := bundle.Of(c.Tenant, h.Root, o.library.Blob); err == nil && raw != nil {
+				if raw, err := bundle.ReadTenant(c.Tenant, h.Root, o.library.Blob); err == nil && raw != nil {
 					got = fleet.DigestOf(raw)
 				}
 			}

@@ -156,7 +156,7 @@ func (p *deletionPass) bundleHosts(t fleet.Tenant, kind fleet.ManifestKind) bund
 
 // readBundleHosts returns the hosts in a tenant's bundle.
 func readBundleHosts(root fleet.Digest, tenant fleet.TenantID, fetch bundle.Fetch) (map[fleet.HostName]bool, error) {
-	raw, err := bundle.Of(tenant, root, fetch)
+	raw, err := bundle.ReadTenant(tenant, root, fetch)
 	if raw == nil || err != nil {
 		return nil, err
 	}

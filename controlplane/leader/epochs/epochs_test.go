@@ -170,7 +170,7 @@ func (c *epochCluster) canDecrypt(id fleet.NodeID, env fleet.KeyEnvelope) bool {
 	if err != nil {
 		return false
 	}
-	b, err := bundle.Of("acme", c.lib.Root("default", fleet.ManifestCerts), c.lib.Blob)
+	b, err := bundle.ReadTenant("acme", c.lib.Root("default", fleet.ManifestCerts), c.lib.Blob)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -147,7 +147,7 @@ func (i *inspector) plainDeployment(v *state.View, h fleet.Host, now time.Time) 
 // hasPlainHost reports whether the configuration under root contains h as a host without a certificate. The result is
 // not cached because a host is checked only until all nodes have acknowledged it.
 func (i *inspector) hasPlainHost(root fleet.Digest, h fleet.Host) bool {
-	raw, err := bundle.Of(h.Tenant, root, i.fetch)
+	raw, err := bundle.ReadTenant(h.Tenant, root, i.fetch)
 	var b fleet.ConfigBundle
 	if err != nil || raw == nil || json.Unmarshal(raw, &b) != nil {
 		return false // the manifest has just advanced

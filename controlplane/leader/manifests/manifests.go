@@ -188,7 +188,7 @@ func (l *Loop) inlineBlobs(g fleet.GroupName, signedManifests []fleet.SignedMani
 	trees = map[fleet.ManifestKind]*bundle.Index{}
 	size := 0
 	for _, signed := range signedManifests {
-		var h manifest.Head
+		var h manifest.Manifest
 		// other kinds are not trees
 		if json.Unmarshal(signed.Manifest, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) {
 			continue
@@ -201,7 +201,7 @@ func (l *Loop) inlineBlobs(g fleet.GroupName, signedManifests []fleet.SignedMani
 		if trees[h.Kind] = tree; before == nil {
 			continue
 		}
-		for d := range tree.News(before) {
+		for d := range tree.AddedSince(before) {
 			if b, err := l.Library.Blob(d); err == nil { // on error, nodes fetch it instead
 				blobs, size = append(blobs, b), size+len(b)
 			}

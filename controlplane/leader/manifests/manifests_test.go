@@ -81,7 +81,7 @@ func (l *library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 	for _, k := range fleet.TenantKinds {
 		if h, ok := v.Manifest(g, k); ok {
 			version, root := h.For(n)
-			b, err := json.Marshal(manifest.Head{Group: g, Kind: k, Version: version, Root: root})
+			b, err := json.Marshal(manifest.Manifest{Group: g, Kind: k, Version: version, Root: root})
 			if err != nil {
 				return nil, err
 			}

@@ -46,7 +46,7 @@ func exportPart(t *testing.T, es []fleet.AuditEntry, from, to int) string {
 	t.Helper()
 	run := es[from-1 : to]
 	w := audit.NewWriter(audit.Part{Cluster: "c1", From: uint64(from), Until: uint64(len(es)), Prev: run[0].Prev, Key: auditSeed.Public().(ed25519.PublicKey), Time: noon()}) //nolint:forcetypeassert // always an Ed25519 key
-	s, _, err := audit.Seal("c1", run)
+	s, _, err := audit.BuildSegment("c1", run)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func exportPart(t *testing.T, es []fleet.AuditEntry, from, to int) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := w.Block(run, c); err != nil {
+	if err := w.WriteBlock(run, c); err != nil {
 		t.Fatal(err)
 	}
 	b, err := w.Close(signAudit)

@@ -16,10 +16,10 @@ import (
 
 // releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
 func (m *member) releaseLoop() *releases.ReleaseLoop {
-	return &releases.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.Online, error) {
+	return &releases.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
 		online, err := m.keys.ReleaseKeys(m.state.Read().EntriesBelow(keys.ReleaseKeyPrefix))
 		if err != nil {
-			return updates.Online{}, err
+			return updates.OnlineMetadata{}, err
 		}
 		return p.Repository.SignOnline(p.Online, online, utcNow())
 	}}
@@ -41,7 +41,7 @@ func (m *member) checkReleases() []fleet.Check {
 	switch {
 	case err != nil:
 		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("nodes reject new releases: %v; run 'fleetctl release key rotate' and have the list signed", err)
-	case p.Online.Due(now.Add(-updates.RenewAfter)):
+	case p.Online.NeedsRenewal(now.Add(-updates.RenewAfter)):
 		c.State, c.Detail = fleet.CheckWarn, "the online release signatures are not being renewed, so nodes will soon reject new releases: see "+
 			"the leader's log and 'fleetctl release key online'"
 	case l.Expires.Sub(now) < releaseExpiryWarning:

@@ -21,7 +21,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	online, err := updates.ParseKey(key.Key)
+	online, err := updates.ParsePublicKey(key.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	binary := bytes.Repeat([]byte("program "), 1<<18)
 	file := fleet.Content{Digest: fleet.DigestOf(binary), Size: int64(len(binary))}
 	soon := time.Now().AddDate(0, 0, 20)
-	r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
+	r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
 	if err == nil {
 		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
 	}

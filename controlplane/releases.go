@@ -44,7 +44,7 @@ func (m *member) startReleases(ctx context.Context) error {
 // listedDigest returns the digest of a binary release or patch plan, or "" if it is not in the signed list.
 func (m *member) listedDigest(name string) fleet.Digest {
 	p, _ := m.state.Read().NodeReleases()
-	return p.Listed(name)
+	return p.ListedDigest(name)
 }
 
 // replicateRelease sends locally stored release content to the other voters. It fails unless a majority stores it. The

@@ -31,7 +31,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 	}
 	p := &blobs.Binaries{Dir: filepath.Join(dir, "programs"), Now: time.Now}
 	s := state.New()
-	published := updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{}}}
+	published := updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Descriptors: map[string][]byte{}}}
 	// release stores a worker binary and adds a node that runs it.
 	release := func(version, script string) {
 		t.Helper()
@@ -43,7 +43,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		published.Repository.Manifests[version] = manifest
+		published.Repository.Descriptors[version] = manifest
 		tx := s.Write()
 		tx.PutNodeReleases(published)
 		tx.PutNode(fleet.Node{ID: fleet.NodeID("n" + version), Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: version}}})

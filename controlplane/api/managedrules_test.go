@@ -16,7 +16,7 @@ func ruleset(t *testing.T, version, rule string, key ed25519.PrivateKey) release
 	t.Helper()
 	content, err := managed.Content{Files: map[string]string{"REQUEST-900.conf": rule}}.Encode()
 	must(t, err)
-	f, err := release.New(fleet.ReleaseRuleset, version, content)
+	f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
 	must(t, err)
 	if key != nil {
 		f.Signed = release.Sign(f.Signed, key)

@@ -113,11 +113,11 @@ func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[update
 	if _, _, ok := p.Release(in.Version); !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %s is not listed: see 'fleetctl release list'", in.Version)
 	}
-	p.Ends = maps.Clone(p.Ends)
-	if p.Ends == nil {
-		p.Ends = map[string]time.Time{}
+	p.EndOfLife = maps.Clone(p.EndOfLife)
+	if p.EndOfLife == nil {
+		p.EndOfLife = map[string]time.Time{}
 	}
-	p.Ends[in.Version] = in.Body.At.UTC().Truncate(time.Second)
+	p.EndOfLife[in.Version] = in.Body.At.UTC().Truncate(time.Second)
 	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
 	return &Body[updates.Summary]{Body: summary}, err
 }

@@ -27,10 +27,10 @@ var workerBinary = []byte("program")
 func repository(t *testing.T, online client.ReleaseKey, versions ...string) updates.Repository {
 	t.Helper()
 	pub, _ := offlineKey.Public().(ed25519.PublicKey)
-	key, err := updates.ParseKey(online.Key)
+	key, err := updates.ParsePublicKey(online.Key)
 	must(t, err)
 	year := time.Now().AddDate(1, 0, 0)
-	r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
+	r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
 	must(t, err)
 	for _, v := range versions {
 		r = addRelease(t, r, v)
@@ -77,7 +77,7 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 		return got.want(200).body, nil
 	}}
 	must(t, c.Refresh(t.Context()))
-	n, d, err := c.Manifest(t.Context(), "1.0.0")
+	n, d, err := c.Release(t.Context(), "1.0.0")
 	must(t, err)
 	p, _ := f.members[0].state.Read().NodeReleases()
 	if _, want, _ := p.Release("1.0.0"); d != want {

@@ -36,7 +36,7 @@ func (a *API) registerNodeRollouts() {
 
 func (a *API) releaseDigest(name string) fleet.Digest {
 	p, _ := a.view().NodeReleases()
-	return p.Listed(name)
+	return p.ListedDigest(name)
 }
 
 func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.NodeRollout]], error) {

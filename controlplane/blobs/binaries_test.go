@@ -74,7 +74,7 @@ func TestBinaries_SyncsWithReleaseList(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
 	tx := s.Write()
-	tx.PutNodeReleases(updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{
+	tx.PutNodeReleases(updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Descriptors: map[string][]byte{
 		"1.0.0": []byte(`{"version":"1.0.0","binaries":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
 	}}})
 	tx.Commit()

@@ -18,7 +18,7 @@ import (
 func TestFiles_FetchesMissingContent(t *testing.T) {
 	f := newTestCluster(t)
 	content := []byte("rules")
-	rel, err := release.New(fleet.ReleaseRuleset, "1.0.0", content)
+	rel, err := release.NewFile(fleet.ReleaseRuleset, "1.0.0", content)
 	if err != nil {
 		t.Fatal(err)
 	}

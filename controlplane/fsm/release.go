@@ -28,7 +28,7 @@ func (p *processor) applyReleases(b command.Body) (obj any, handled bool, err er
 
 // releasePut stores a release statement. The signatures are verified by the nodes, which alone have the trusted keys.
 func (p *processor) releasePut(b *command.ReleasePut) (any, error) {
-	r, err := release.Statement(b.Signed)
+	r, err := release.ParseStatement(b.Signed)
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ func (d generator) releases() command.Body {
 
 // publishRuleset returns a command that publishes a managed rules release.
 func publishRuleset(version, content string) command.ReleasePut {
-	f, err := release.New(fleet.ReleaseRuleset, version, []byte(content))
+	f, err := release.NewFile(fleet.ReleaseRuleset, version, []byte(content))
 	if err != nil {
 		panic(err) // a bug in the test
 	}
@@ -60,7 +60,7 @@ func TestReleases(t *testing.T) {
 			}
 		}
 	}
-	node, err := release.New(fleet.ReleaseNode, "1.0.0", []byte("program"))
+	node, err := release.NewFile(fleet.ReleaseNode, "1.0.0", []byte("program"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,8 +87,8 @@ func TestReleases(t *testing.T) {
 // state machine does not verify signatures.
 func publishNodeRelease(revision uint64, version string) command.NodeReleasesPut {
 	return command.NodeReleasesPut{IfRevision: revision, Published: updates.Published{
-		ID: updates.PublishedID, Repository: updates.Repository{Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"), Manifests: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)}},
-		Ends: map[string]time.Time{version: noon}, Available: []string{version},
+		ID: updates.PublishedID, Repository: updates.Repository{Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"), Descriptors: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)}},
+		EndOfLife: map[string]time.Time{version: noon}, Available: []string{version},
 	}}
 }
 
@@ -99,7 +99,7 @@ func TestNodeReleasesPut(t *testing.T) {
 		{name: "first publication", when: publishNodeRelease(0, "1.0.0"), object: "node_releases", then: func(t *testing.T, v *state.View) {
 			p, _ := v.NodeReleases()
 			n, d, ok := p.Release("1.0.0")
-			if !ok || n.Version != "1.0.0" || !n.SupportedUntil.Equal(noon) || d != fleet.DigestOf(p.Repository.Manifests["1.0.0"]) {
+			if !ok || n.Version != "1.0.0" || !n.SupportedUntil.Equal(noon) || d != fleet.DigestOf(p.Repository.Descriptors["1.0.0"]) {
 				t.Errorf("%+v, %s, %v", n, d, ok)
 			}
 		}},

@@ -45,7 +45,7 @@ func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.Si
 	if signed == nil {
 		return nil, []fleet.Digest{root}, nil
 	}
-	r, err := release.Statement(*signed)
+	r, err := release.ParseStatement(*signed)
 	return signed, []fleet.Digest{root, r.Digest}, err
 }
 
@@ -80,7 +80,7 @@ func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manif
 	if err != nil {
 		return nil, err
 	}
-	if err := release.Matches(r, b); err != nil {
+	if err := release.VerifyContent(r, b); err != nil {
 		return nil, err
 	}
 	c, err := managed.Decode(b)

@@ -47,7 +47,7 @@ func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *flee
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	f, err := release.New(fleet.ReleaseRuleset, version, content)
+	f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
 	if err != nil {
 		v.t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *flee
 
 func digest(t *testing.T, s *fleet.SignedRelease) fleet.Digest {
 	t.Helper()
-	r, err := release.Statement(*s)
+	r, err := release.ParseStatement(*s)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func (v *vendor) open(dir string) edge {
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	trust, err := release.ParseTrust([]string{release.Public(v.keys[0]), release.Public(v.keys[1])}, 1)
+	trust, err := release.ParseTrust([]string{release.EncodePublicKey(v.keys[0]), release.EncodePublicKey(v.keys[1])}, 1)
 	if err != nil {
 		v.t.Fatal(err)
 	}

@@ -99,10 +99,10 @@ func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 		return u.noRootErr
 	}
 	refreshErr, j := u.refresh(ctx), u.disk.Journal()
-	if refreshErr != nil && a.Release != j.Release && a.Release != j.Previous && u.client.Current() != nil {
+	if refreshErr != nil && a.Release != j.Release && a.Release != j.Previous && u.client.CheckFresh() != nil {
 		return refreshErr // an attacker who blocks fresh metadata could offer a withdrawn release, so allow only rollback
 	}
-	descriptor, digest, err := u.client.Manifest(ctx, a.Release)
+	descriptor, digest, err := u.client.Release(ctx, a.Release)
 	if err != nil && refreshErr != nil {
 		return refreshErr
 	}
@@ -147,7 +147,7 @@ func (u *updater) isAllowedRollback(ctx context.Context, j releases.Journal, rel
 	case release:
 		return true
 	}
-	running, _, err := u.client.Manifest(ctx, j.Release)
+	running, _, err := u.client.Release(ctx, j.Release)
 	return err == nil && running.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
 }
 
@@ -173,7 +173,7 @@ func (u *updater) refresh(ctx context.Context) error {
 		if version == "" {
 			continue
 		}
-		if _, _, err := u.client.Manifest(ctx, version); errors.Is(err, fleet.ErrDenied) {
+		if _, _, err := u.client.Release(ctx, version); errors.Is(err, fleet.ErrDenied) {
 			withdrawn = append(withdrawn, version)
 		}
 	}

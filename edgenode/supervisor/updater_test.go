@@ -419,6 +419,6 @@ func withUnsignedRelease(t *testing.T, r updates.Repository, a *fleet.Assignment
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.Release, a.Digest = "6.6.6", fleet.DigestOf(r.Manifests["6.6.6"])
+	a.Release, a.Digest = "6.6.6", fleet.DigestOf(r.Descriptors["6.6.6"])
 	return r
 }

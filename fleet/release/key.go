@@ -8,20 +8,20 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// EncodeKey is a release key as a file; ParseKey reads it.
-func EncodeKey(key ed25519.PrivateKey) ([]byte, error) { return manifest.EncodeRecoveryKey(key) }
+// EncodePrivateKey encodes a release key as PKCS #8 PEM.
+func EncodePrivateKey(key ed25519.PrivateKey) ([]byte, error) { return manifest.EncodeRecoveryKey(key) }
 
-// ParseKey reads what EncodeKey wrote.
-func ParseKey(b []byte) (ed25519.PrivateKey, error) {
+// ParsePrivateKey parses the output of EncodePrivateKey.
+func ParsePrivateKey(b []byte) (ed25519.PrivateKey, error) {
 	key, err := manifest.ParseRecoveryKey(b, nil)
 	if err != nil {
-		return nil, fleet.Invalid("key", "that is no release key: give a file that 'fleetctl ruleset key' wrote")
+		return nil, fleet.Invalid("key", "invalid release key: use a file written by 'fleetctl ruleset key'")
 	}
 	return key, nil
 }
 
-// Public is the public half of key as it stands in configuration files.
-func Public(key ed25519.PrivateKey) string {
+// EncodePublicKey returns the base64-encoded public key of key, as used in configuration files.
+func EncodePublicKey(key ed25519.PrivateKey) string {
 	pub, _ := key.Public().(ed25519.PublicKey)
 	return base64.StdEncoding.EncodeToString(pub)
 }

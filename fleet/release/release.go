@@ -1,8 +1,8 @@
-// Package release signs and verifies what reaches nodes in releases: people sign the statement of a release offline, and
-// nodes follow only one that enough of the keys in their own configuration signed.
+// Package release packages, signs and verifies releases of the managed rules.
 //
-// It owns the signatures and the file that a release travels in, not what is in it. Whoever holds the control plane can
-// offer any release that was once signed, and none that was not.
+// Signers sign a release statement offline. A node accepts the release only if a threshold of the keys in its own
+// configuration signed it. A compromised control plane can therefore offer any previously signed release, but cannot
+// forge one.
 package release
 
 import (
@@ -20,34 +20,35 @@ import (
 )
 
 const (
-	// context separates these signatures from any other use of a key.
-	context = "edgefleet release v1\x00"
-	// maxStatement bounds a statement in bytes, maxSignatures the signatures beside it.
+	// statementContext is the domain separation prefix for release signatures.
+	statementContext = "edgefleet release v1\x00"
+	// Maximum size of a statement in bytes, and maximum number of signatures.
 	maxStatement  = 16 << 10
 	maxSignatures = 16
 )
 
-// File is a release as people keep and publish it.
+// File is the distributable form of a release.
 type File struct {
+	// Signed is the release statement with its signatures.
 	Signed fleet.SignedRelease `json:"signed"`
-	// Packed is what the release names by its digest, compressed (gzip). The digest is that of the content itself.
+	// Packed is the gzip-compressed content. The digest in the statement covers the uncompressed content.
 	Packed []byte `json:"content"`
 }
 
-// New makes the file of a release, without signatures.
-func New(kind fleet.ReleaseKind, version string, content []byte) (File, error) {
+// NewFile returns an unsigned release file for content.
+func NewFile(kind fleet.ReleaseKind, version string, content []byte) (File, error) {
 	r := fleet.Release{Kind: kind, Version: version, Digest: fleet.DigestOf(content), Size: int64(len(content))}
 	if err := r.Validate(); err != nil {
 		return File{}, err
 	}
 	statement, err := json.Marshal(r)
 	if err != nil {
-		return File{}, fmt.Errorf("make release: %w", err)
+		return File{}, fmt.Errorf("encode release statement: %w", err)
 	}
 	return Pack(fleet.SignedRelease{Statement: statement}, content)
 }
 
-// Pack makes the file of a release and its content.
+// Pack returns the file for a release statement and its content.
 func Pack(s fleet.SignedRelease, content []byte) (File, error) {
 	var packed bytes.Buffer
 	w, err := gzip.NewWriterLevel(&packed, gzip.BestCompression)
@@ -63,8 +64,8 @@ func Pack(s fleet.SignedRelease, content []byte) (File, error) {
 	return File{Signed: s, Packed: packed.Bytes()}, nil
 }
 
-// Read reads a file.
-func Read(b []byte) (File, error) {
+// ParseFile decodes a release file.
+func ParseFile(b []byte) (File, error) {
 	var f File
 	if err := fleet.DecodeStrict(b, &f); err != nil {
 		return File{}, fmt.Errorf("read release: %w", err)
@@ -72,35 +73,35 @@ func Read(b []byte) (File, error) {
 	return f, nil
 }
 
-// Open returns what f states and its content, if they belong together. It does not look at the signatures.
+// Open returns the release and its decompressed content after checking the digest. It does not verify signatures.
 func (f File) Open() (fleet.Release, []byte, error) {
-	r, err := Statement(f.Signed)
+	r, err := ParseStatement(f.Signed)
 	if err != nil {
 		return r, nil, err
 	}
 	unpacked, err := gzip.NewReader(bytes.NewReader(f.Packed))
 	if err != nil {
-		return r, nil, fleet.Invalid("content", "the content of release %s is not compressed as it should be: %v", r.Version, err)
+		return r, nil, fleet.Invalid("content", "the content of release %s is not valid gzip: %v", r.Version, err)
 	}
 	content, err := io.ReadAll(io.LimitReader(unpacked, r.Size+1))
 	if err != nil {
-		return r, nil, fleet.Invalid("content", "the content of release %s is damaged: %v", r.Version, err)
+		return r, nil, fleet.Invalid("content", "the content of release %s is corrupt: %v", r.Version, err)
 	}
-	return r, content, Matches(r, content)
+	return r, content, VerifyContent(r, content)
 }
 
-// Matches reports whether content is that of r, else ErrCorrupt.
-func Matches(r fleet.Release, content []byte) error {
+// VerifyContent returns ErrCorrupt unless content has the digest and size of r.
+func VerifyContent(r fleet.Release, content []byte) error {
 	if got := fleet.DigestOf(content); got != r.Digest || int64(len(content)) != r.Size {
-		return fleet.NewError(fleet.ErrCorrupt, "content", "the content of release %s has the digest %s; the release says %s", r.Version, got.Short(), r.Digest.Short())
+		return fleet.NewError(fleet.ErrCorrupt, "content", "the content of release %s has the digest %s, but the statement specifies %s", r.Version, got.Short(), r.Digest.Short())
 	}
 	return nil
 }
 
-// Statement reads what s says, whoever signed it.
-func Statement(s fleet.SignedRelease) (fleet.Release, error) {
+// ParseStatement decodes and validates the statement in s without verifying its signatures.
+func ParseStatement(s fleet.SignedRelease) (fleet.Release, error) {
 	if len(s.Statement) > maxStatement || len(s.Signatures) > maxSignatures {
-		return fleet.Release{}, fleet.NewError(fleet.ErrTooLarge, "release", "a statement of %d bytes with %d signatures; the limits are %d and %d", len(s.Statement), len(s.Signatures), maxStatement, maxSignatures)
+		return fleet.Release{}, fleet.NewError(fleet.ErrTooLarge, "release", "the statement has %d bytes and %d signatures; the limits are %d and %d", len(s.Statement), len(s.Signatures), maxStatement, maxSignatures)
 	}
 	var r fleet.Release
 	if err := fleet.DecodeStrict(s.Statement, &r); err != nil {
@@ -112,7 +113,7 @@ func Statement(s fleet.SignedRelease) (fleet.Release, error) {
 	return r, r.Validate()
 }
 
-// Sign adds the signature of key to s; signing twice changes nothing.
+// Sign returns s with the signature of key added. It is idempotent.
 func Sign(s fleet.SignedRelease, key ed25519.PrivateKey) fleet.SignedRelease {
 	pub, _ := key.Public().(ed25519.PublicKey)
 	id := manifest.KeyID(pub)
@@ -121,38 +122,40 @@ func Sign(s fleet.SignedRelease, key ed25519.PrivateKey) fleet.SignedRelease {
 	return s
 }
 
-func signedBytes(s fleet.SignedRelease) []byte { return append([]byte(context), s.Statement...) }
+func signedBytes(s fleet.SignedRelease) []byte {
+	return append([]byte(statementContext), s.Statement...)
+}
 
-// Trust is who may release: Threshold of Keys together.
+// Trust is a signing policy: a release needs signatures from Threshold of Keys.
 type Trust struct {
 	Keys      []ed25519.PublicKey
 	Threshold int
 }
 
-// ParseTrust reads the keys as they stand in configuration files. A threshold of 0 is 1.
+// ParseTrust parses base64-encoded public keys from a configuration file. A threshold of 0 means 1.
 func ParseTrust(keys []string, threshold int) (Trust, error) {
 	t := Trust{Threshold: max(1, threshold)}
 	for _, text := range keys {
 		k, err := base64.StdEncoding.DecodeString(text)
 		if err != nil || len(k) != ed25519.PublicKeySize {
-			return Trust{}, fleet.Invalid("release_keys", "%q is not the public half of a release key: give what 'fleetctl ruleset key' printed", text)
+			return Trust{}, fleet.Invalid("release_keys", "%q is not a public release key: use the output of 'fleetctl ruleset key'", text)
 		}
 		if !slices.ContainsFunc(t.Keys, func(o ed25519.PublicKey) bool { return o.Equal(ed25519.PublicKey(k)) }) {
 			t.Keys = append(t.Keys, k)
 		}
 	}
 	if len(keys) > 0 && t.Threshold > len(t.Keys) || threshold < 0 {
-		return Trust{}, fleet.Invalid("release_threshold", "%d signatures are wanted, and there are %d keys", threshold, len(t.Keys))
+		return Trust{}, fleet.Invalid("release_threshold", "the threshold is %d signatures, but there are %d keys", threshold, len(t.Keys))
 	}
 	return t, nil
 }
 
-// Verify returns the release that s states, if enough keys signed it; else ErrDenied.
+// Verify returns the release in s, or ErrDenied if too few trusted keys signed it.
 func (t Trust) Verify(s fleet.SignedRelease) (fleet.Release, error) {
 	if len(t.Keys) == 0 {
-		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "no release is trusted here: set release_keys in the configuration file")
+		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "no release keys are trusted: set release_keys in the configuration file")
 	}
-	r, err := Statement(s)
+	r, err := ParseStatement(s)
 	if err != nil {
 		return fleet.Release{}, err
 	}
@@ -165,7 +168,7 @@ func (t Trust) Verify(s fleet.SignedRelease) (fleet.Release, error) {
 		}
 	}
 	if signed < t.Threshold {
-		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "release %s is signed by %d of the keys that are trusted here; %d are needed", r.Version, signed, t.Threshold)
+		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "release %s is signed by %d of the trusted keys; %d are needed", r.Version, signed, t.Threshold)
 	}
 	return r, nil
 }

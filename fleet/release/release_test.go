@@ -21,7 +21,7 @@ func trust(t *testing.T, threshold int, keys ...ed25519.PrivateKey) release.Trus
 	t.Helper()
 	var public []string
 	for _, k := range keys {
-		public = append(public, release.Public(k))
+		public = append(public, release.EncodePublicKey(k))
 	}
 	tr, err := release.ParseTrust(public, threshold)
 	if err != nil {
@@ -30,13 +30,13 @@ func trust(t *testing.T, threshold int, keys ...ed25519.PrivateKey) release.Trus
 	return tr
 }
 
-func TestAReleaseNeedsEnoughOfTheTrustedKeys(t *testing.T) {
-	f, err := release.New(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
+func TestTrust_Verify(t *testing.T) {
+	f, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	two := trust(t, 2, key(1), key(2), key(3))
-	other, err := release.New(fleet.ReleaseRuleset, "1.2.4", []byte("others"))
+	other, err := release.NewFile(fleet.ReleaseRuleset, "1.2.4", []byte("others"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,32 +45,32 @@ func TestAReleaseNeedsEnoughOfTheTrustedKeys(t *testing.T) {
 	broken := release.Sign(release.Sign(f.Signed, key(1)), key(2))
 	broken.Signatures[0].Signature = append([]byte{1}, broken.Signatures[0].Signature[1:]...)
 	for name, test := range map[string]struct {
-		signed fleet.SignedRelease
-		by     release.Trust
-		says   string
+		signed  fleet.SignedRelease
+		policy  release.Trust
+		wantErr string
 	}{
-		"two of three":                      {release.Sign(release.Sign(f.Signed, key(3)), key(1)), two, ""},
-		"nobody":                            {f.Signed, two, "signed by 0"},
-		"one of three":                      {release.Sign(f.Signed, key(1)), two, "signed by 1"},
-		"one of three, twice":               {release.Sign(release.Sign(f.Signed, key(1)), key(1)), two, "signed by 1"},
-		"one and a stranger":                {release.Sign(release.Sign(f.Signed, key(1)), key(9)), two, "signed by 1"},
-		"signatures of another release":     {foreign, two, "signed by 0"},
-		"a signature that was changed":      {broken, two, "signed by 1"},
-		"a node that was given no keys":     {release.Sign(f.Signed, key(1)), release.Trust{}, "set release_keys"},
-		"one key where one is enough":       {release.Sign(f.Signed, key(1)), trust(t, 0, key(1)), ""},
-		"a statement that is not a release": {fleet.SignedRelease{Statement: []byte(`{"kind":"ruleset"}`)}, two, "version"},
+		"two of three":                    {release.Sign(release.Sign(f.Signed, key(3)), key(1)), two, ""},
+		"unsigned":                        {f.Signed, two, "signed by 0"},
+		"one of three":                    {release.Sign(f.Signed, key(1)), two, "signed by 1"},
+		"same key twice":                  {release.Sign(release.Sign(f.Signed, key(1)), key(1)), two, "signed by 1"},
+		"one trusted and one unknown key": {release.Sign(release.Sign(f.Signed, key(1)), key(9)), two, "signed by 1"},
+		"signatures of another release":   {foreign, two, "signed by 0"},
+		"tampered signature":              {broken, two, "signed by 1"},
+		"no trusted keys":                 {release.Sign(f.Signed, key(1)), release.Trust{}, "set release_keys"},
+		"default threshold":               {release.Sign(f.Signed, key(1)), trust(t, 0, key(1)), ""},
+		"invalid statement":               {fleet.SignedRelease{Statement: []byte(`{"kind":"ruleset"}`)}, two, "version"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, err := test.by.Verify(test.signed)
-			if test.says == "" && (err != nil || r.Version != "1.2.3") || test.says != "" && (err == nil || !strings.Contains(err.Error(), test.says)) {
-				t.Errorf("%+v, %v", r, err)
+			r, err := test.policy.Verify(test.signed)
+			if test.wantErr == "" && (err != nil || r.Version != "1.2.3") || test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr)) {
+				t.Errorf("got %+v, %v, want error %q", r, err, test.wantErr)
 			}
 		})
 	}
 }
 
-func TestAFileKeepsItsSignaturesAndItsContent(t *testing.T) {
-	f, err := release.New(fleet.ReleaseRuleset, "1.2.3", []byte("a <b> & c"))
+func TestFile_RoundTrip(t *testing.T) {
+	f, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("a <b> & c"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,52 +79,52 @@ func TestAFileKeepsItsSignaturesAndItsContent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	back, err := release.Read(b)
+	decoded, err := release.ParseFile(b)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := trust(t, 1, key(1)).Verify(back.Signed); err != nil {
+	if _, err := trust(t, 1, key(1)).Verify(decoded.Signed); err != nil {
 		t.Error(err)
 	}
-	if _, content, err := back.Open(); err != nil || string(content) != "a <b> & c" {
-		t.Errorf("%q, %v", content, err)
+	if _, content, err := decoded.Open(); err != nil || string(content) != "a <b> & c" {
+		t.Errorf("got %q, %v, want the original content", content, err)
 	}
-	for name, content := range map[string]string{"another content": "a <c> & b", "a longer one": "a <b> & c, and more"} {
-		changed, err := release.Pack(back.Signed, []byte(content))
+	for name, content := range map[string]string{"different content": "a <c> & b", "longer content": "a <b> & c, and more"} {
+		changed, err := release.Pack(decoded.Signed, []byte(content))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := changed.Open(); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrCorrupt", name, err)
 		}
 	}
-	back.Packed = back.Packed[:len(back.Packed)/2]
-	if _, _, err := back.Open(); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("half of a content: %v", err)
+	decoded.Packed = decoded.Packed[:len(decoded.Packed)/2]
+	if _, _, err := decoded.Open(); !errors.Is(err, fleet.ErrInvalid) {
+		t.Errorf("truncated content: got %v, want ErrInvalid", err)
 	}
 }
 
-func TestKeysAreCheckedWhenTheyAreRead(t *testing.T) {
-	pem, err := release.EncodeKey(key(1))
+func TestParseKeys(t *testing.T) {
+	pem, err := release.EncodePrivateKey(key(1))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if k, err := release.ParseKey(pem); err != nil || !k.Equal(key(1)) {
+	if k, err := release.ParsePrivateKey(pem); err != nil || !k.Equal(key(1)) {
 		t.Error(err)
 	}
-	if _, err := release.ParseKey([]byte("no key")); !errors.Is(err, fleet.ErrInvalid) {
+	if _, err := release.ParsePrivateKey([]byte("no key")); !errors.Is(err, fleet.ErrInvalid) {
 		t.Error(err)
 	}
 	if _, err := release.ParseTrust([]string{"no key"}, 1); !errors.Is(err, fleet.ErrInvalid) {
 		t.Error(err)
 	}
-	if _, err := release.ParseTrust([]string{release.Public(key(1)), release.Public(key(1))}, 2); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("one key twice is two signatures: %v", err)
+	if _, err := release.ParseTrust([]string{release.EncodePublicKey(key(1)), release.EncodePublicKey(key(1))}, 2); !errors.Is(err, fleet.ErrInvalid) {
+		t.Errorf("duplicate key with threshold 2: got %v, want ErrInvalid", err)
 	}
 }
 
-func FuzzRead(f *testing.F) {
-	good, err := release.New(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
+func FuzzParseFile(f *testing.F) {
+	good, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -134,12 +134,12 @@ func FuzzRead(f *testing.F) {
 	}
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		file, err := release.Read(b)
+		file, err := release.ParseFile(b)
 		if err != nil {
 			return
 		}
 		if r, content, err := file.Open(); err == nil && fleet.DigestOf(content) != r.Digest {
-			t.Error("the content is another")
+			t.Error("Open returned content with a different digest")
 		}
 	})
 }

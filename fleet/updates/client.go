@@ -17,67 +17,72 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Client is a host's side. What it believes is in Dir, and outlives restarts; with the control plane away, it answers from there.
+// Client is the node's TUF client. It persists trusted metadata in Dir, so it can verify known releases after a restart
+// or while the control plane is unavailable.
 type Client struct {
-	// Dir is a directory of its own, which exists.
+	// Dir is an existing directory reserved for the client.
 	Dir string
-	// Root is the first root metadata that the host was given; all trust begins with it.
+	// Root is the initial root metadata, the node's trust anchor.
 	Root []byte
-	// Fetch gets a file by its name, such as timestamp.json or node/1.4.2.json, from anywhere: it is fleet.ErrNotFound if there is
-	// none. It bounds what it reads by MaxMetadata.
+	// Fetch downloads a file such as timestamp.json or node/1.4.2.json from an untrusted source. It must return
+	// fleet.ErrNotFound for a missing file and should limit reads to MaxMetadata.
 	Fetch func(ctx context.Context, name string) ([]byte, error)
 	Now   func() time.Time
 
 	mu sync.Mutex
 }
 
-// trusted is what a host believes, in one file that is replaced as a whole.
-type trusted struct {
-	// First is the digest of the root that it began with: with another one, the host begins anew.
-	First     fleet.Digest `json:"first"`
-	Root      []byte       `json:"root"`
-	Timestamp []byte       `json:"timestamp,omitempty"`
-	Snapshot  []byte       `json:"snapshot,omitempty"`
-	Targets   []byte       `json:"targets,omitempty"`
-	// Manifests are those that the host fetched and that are still listed, by version.
-	Manifests map[string][]byte `json:"manifests,omitempty"`
+// trustedState is the client's trusted metadata. It is stored in one file that is replaced atomically.
+type trustedState struct {
+	// InitialRoot is the digest of Client.Root. If that root changes, the state is discarded.
+	InitialRoot fleet.Digest `json:"first"`
+	// Root is the latest trusted root metadata.
+	Root []byte `json:"root"`
+	// Timestamp is the latest trusted timestamp metadata.
+	Timestamp []byte `json:"timestamp,omitempty"`
+	// Snapshot is the latest trusted snapshot metadata.
+	Snapshot []byte `json:"snapshot,omitempty"`
+	// Targets is the latest trusted targets metadata.
+	Targets []byte `json:"targets,omitempty"`
+	// Descriptors is the cache of fetched release descriptors that are still listed, by version.
+	Descriptors map[string][]byte `json:"manifests,omitempty"`
 }
 
-// Refresh brings what the host believes up to date. fleet.ErrDenied: what was offered is not believed, and what was before stays;
-// other errors are those of Fetch and of the disk.
+// Refresh updates the trusted metadata. If the new metadata fails verification, it returns fleet.ErrDenied and retains
+// the previous metadata. Other errors come from Fetch or the disk.
 func (c *Client) Refresh(ctx context.Context) (err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer contain("metadata", &err)
+	defer recoverAsError("metadata", &err)
 	t, err := c.load()
 	if err != nil {
 		return err
 	}
 	set, err := trustedmetadata.New(t.Root)
 	if err != nil {
-		return refused("the first root", err)
+		return rejectionError("the initial root", err)
 	}
 	set.RefTime = c.Now().UTC()
-	if err := c.roots(ctx, set, &t); err != nil {
+	if err := c.updateRoot(ctx, set, &t); err != nil {
 		return err
 	}
 	next := t
-	for _, step := range []func(context.Context, *trustedmetadata.TrustedMetadata, *trusted) error{c.timestamp, c.snapshot, c.targets} {
+	for _, step := range []func(context.Context, *trustedmetadata.TrustedMetadata, *trustedState) error{c.updateTimestamp, c.updateSnapshot, c.updateTargets} {
 		if err := step(ctx, set, &next); err != nil {
 			return err
 		}
 	}
-	for version, b := range next.Manifests {
-		if _, err := manifest(set.Targets[metadata.TARGETS].Signed, version, b); err != nil {
-			delete(next.Manifests, version) // withdrawn
+	for version, b := range next.Descriptors {
+		if _, err := verifyDescriptor(set.Targets[metadata.TARGETS].Signed, version, b); err != nil {
+			delete(next.Descriptors, version) // withdrawn
 		}
 	}
 	return c.save(next)
 }
 
-// roots goes from the root that the host knows to the last one. Each is kept at once: keys that were taken back stay so, whatever
-// comes after.
-func (c *Client) roots(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trusted) error {
+// updateRoot follows the chain of root metadata to the latest version. It saves each root immediately, so key
+// revocations persist even if a later step fails.
+func (c *Client) updateRoot(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trustedState) error {
 	for range MaxRoots {
 		name := RootName(set.Root.Signed.Version + 1)
 		b, err := c.fetch(ctx, name)
@@ -88,7 +93,7 @@ func (c *Client) roots(ctx context.Context, set *trustedmetadata.TrustedMetadata
 			return err
 		}
 		if _, err := set.UpdateRoot(b); err != nil {
-			return refused(name, err)
+			return rejectionError(name, err)
 		}
 		t.Root = b
 		if err := c.save(*t); err != nil {
@@ -98,9 +103,10 @@ func (c *Client) roots(ctx context.Context, set *trustedmetadata.TrustedMetadata
 	return nil
 }
 
-func (c *Client) timestamp(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trusted) error {
+func (c *Client) updateTimestamp(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trustedState) error {
 	if t.Timestamp != nil {
-		_, _ = set.UpdateTimestamp(t.Timestamp) // one that expired, or whose key was taken back, is only compared with or forgotten
+		// an expired timestamp still prevents rollback; one signed by a revoked key is discarded
+		_, _ = set.UpdateTimestamp(t.Timestamp)
 	}
 	b, err := c.fetch(ctx, TimestampName)
 	if err != nil {
@@ -109,26 +115,26 @@ func (c *Client) timestamp(ctx context.Context, set *trustedmetadata.TrustedMeta
 	_, err = set.UpdateTimestamp(b)
 	if same := new(metadata.ErrEqualVersionNumber); errors.As(err, &same) {
 		if set.Timestamp.Signed.IsExpired(set.RefTime) {
-			return expired(TimestampName, set.Timestamp.Signed.Expires)
+			return expiredError(TimestampName, set.Timestamp.Signed.Expires)
 		}
 		return nil
 	}
 	if err != nil {
-		return refused(TimestampName, err)
+		return rejectionError(TimestampName, err)
 	}
 	t.Timestamp = b
-	return c.future(TimestampName, max(set.Timestamp.Signed.Version, set.Timestamp.Signed.Meta["snapshot.json"].Version))
+	return c.checkNotFuture(TimestampName, max(set.Timestamp.Signed.Version, set.Timestamp.Signed.Meta["snapshot.json"].Version))
 }
 
-// future refuses a version that nobody can have signed yet.
-func (c *Client) future(name string, version int64) error {
-	if at := time.Unix(version, 0); at.After(c.Now().Add(ahead)) {
-		return fleet.NewError(fleet.ErrDenied, name, "%s is refused: its version %d is from the future. Somebody wants this host to refuse what comes after it, or the host's clock is late", name, version)
+// checkNotFuture rejects a version that is too far in the future, which would be a fast-forward attack.
+func (c *Client) checkNotFuture(name string, version int64) error {
+	if at := time.Unix(version, 0); at.After(c.Now().Add(maxVersionSkew)) {
+		return fleet.NewError(fleet.ErrDenied, name, "%s is rejected: its version %d is from the future; this is a fast-forward attack, or the node's clock is behind", name, version)
 	}
 	return nil
 }
 
-func (c *Client) snapshot(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trusted) error {
+func (c *Client) updateSnapshot(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trustedState) error {
 	if t.Snapshot != nil {
 		if _, err := set.UpdateSnapshot(t.Snapshot, true); err == nil {
 			return nil
@@ -140,26 +146,26 @@ func (c *Client) snapshot(ctx context.Context, set *trustedmetadata.TrustedMetad
 		return err
 	}
 	if _, err := set.UpdateSnapshot(b, false); err != nil {
-		return refused(name, err)
+		return rejectionError(name, err)
 	}
 	t.Snapshot = b
 	return nil
 }
 
-func (c *Client) targets(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trusted) error {
+func (c *Client) updateTargets(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trustedState) error {
 	name := TargetsName(set.Snapshot.Signed.Meta["targets.json"].Version)
 	if t.Targets != nil {
 		if _, err := set.UpdateTargets(t.Targets); err == nil {
 			return nil
 		}
-		// People alone sign targets, so that no version of them is ever too high: also after the online keys were replaced, which
-		// makes the host forget its timestamp and snapshot, there is no way back to what was withdrawn.
-		before, err := read(metadata.Targets(set.RefTime), "targets.json", t.Targets)
+		// Targets are signed only offline, so their version cannot be fast-forwarded. Enforce it even after an online
+		// key rotation has discarded the timestamp and snapshot. Otherwise, a withdrawn release could be restored.
+		previous, err := parseMetadata(metadata.Targets(set.RefTime), "targets.json", t.Targets)
 		if err != nil {
 			return err
 		}
-		if now := set.Snapshot.Signed.Meta["targets.json"].Version; now < before.Signed.Version {
-			return refused(name, &metadata.ErrBadVersionNumber{Msg: fmt.Sprintf("version %d was seen", before.Signed.Version)})
+		if now := set.Snapshot.Signed.Meta["targets.json"].Version; now < previous.Signed.Version {
+			return rejectionError(name, &metadata.ErrBadVersionNumber{Msg: fmt.Sprintf("version %d is already trusted", previous.Signed.Version)})
 		}
 	}
 	b, err := c.fetch(ctx, name)
@@ -167,35 +173,35 @@ func (c *Client) targets(ctx context.Context, set *trustedmetadata.TrustedMetada
 		return err
 	}
 	if _, err := set.UpdateTargets(b); err != nil {
-		return refused(name, err)
+		return rejectionError(name, err)
 	}
 	t.Targets = b
 	return nil
 }
 
-// Manifest returns the manifest of a release that people list, as of the last Refresh, and its digest. It is fleet.ErrDenied for one
-// that they never signed or that they withdrew. A release that the host had before is answered from the disk, however old what
-// it believes is; a new one is not taken by metadata that expired.
-func (c *Client) Manifest(ctx context.Context, version string) (n fleet.NodeRelease, d fleet.Digest, err error) {
+// Release returns the descriptor of a release and its digest, as of the last Refresh. It returns fleet.ErrDenied if the
+// release was never signed or was withdrawn. A cached descriptor is returned even if the metadata has expired, but a
+// new descriptor requires current metadata.
+func (c *Client) Release(ctx context.Context, version string) (n fleet.NodeRelease, d fleet.Digest, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer contain("metadata", &err)
+	defer recoverAsError("metadata", &err)
 	t, err := c.load()
 	if err != nil {
 		return n, "", err
 	}
 	if t.Targets == nil {
-		return n, "", fleet.NewError(fleet.ErrDenied, "version", "this host has not heard of any release yet")
+		return n, "", fleet.NewError(fleet.ErrDenied, "version", "this node has no trusted release metadata yet")
 	}
-	targets, err := read(metadata.Targets(time.Time{}), "targets.json", t.Targets)
+	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", t.Targets)
 	if err != nil {
 		return n, "", err
 	}
-	b, had := t.Manifests[version]
-	if !had {
-		name := ManifestName(version)
+	b, cached := t.Descriptors[version]
+	if !cached {
+		name := DescriptorName(version)
 		if _, listed := targets.Signed.Targets[name]; listed {
-			if err := c.current(t); err != nil {
+			if err := c.checkFresh(t); err != nil {
 				return n, "", err
 			}
 			if b, err = c.fetch(ctx, name); err != nil {
@@ -203,49 +209,50 @@ func (c *Client) Manifest(ctx context.Context, version string) (n fleet.NodeRele
 			}
 		}
 	}
-	if n, err = manifest(targets.Signed, version, b); err != nil {
+	if n, err = verifyDescriptor(targets.Signed, version, b); err != nil {
 		return n, "", err
 	}
-	if !had {
-		if t.Manifests == nil {
-			t.Manifests = map[string][]byte{}
+	if !cached {
+		if t.Descriptors == nil {
+			t.Descriptors = map[string][]byte{}
 		}
-		t.Manifests[version] = b
+		t.Descriptors[version] = b
 		err = c.save(t)
 	}
 	return n, fleet.DigestOf(b), err
 }
 
-// Current returns fleet.ErrDenied if what the host believes expired: releases may have been withdrawn since.
-func (c *Client) Current() (err error) {
+// CheckFresh returns fleet.ErrDenied if the trusted metadata is missing or has expired, in which case releases may have
+// been withdrawn.
+func (c *Client) CheckFresh() (err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer contain("metadata", &err)
+	defer recoverAsError("metadata", &err)
 	t, err := c.load()
 	if err != nil {
 		return err
 	}
-	return c.current(t)
+	return c.checkFresh(t)
 }
 
-// current refuses what expired since it was verified.
-func (c *Client) current(t trusted) error {
+// checkFresh implements CheckFresh for t.
+func (c *Client) checkFresh(t trustedState) error {
 	if t.Timestamp == nil || t.Targets == nil {
-		return fleet.NewError(fleet.ErrDenied, "version", "this host has not heard of any release yet")
+		return fleet.NewError(fleet.ErrDenied, "version", "this node has no trusted release metadata yet")
 	}
-	ts, err := read(metadata.Timestamp(time.Time{}), TimestampName, t.Timestamp)
+	ts, err := parseMetadata(metadata.Timestamp(time.Time{}), TimestampName, t.Timestamp)
 	if err != nil {
 		return err
 	}
 	if ts.Signed.IsExpired(c.Now()) {
-		return expired(TimestampName, ts.Signed.Expires)
+		return expiredError(TimestampName, ts.Signed.Expires)
 	}
-	targets, err := read(metadata.Targets(time.Time{}), "targets.json", t.Targets)
+	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", t.Targets)
 	if err != nil {
 		return err
 	}
 	if targets.Signed.IsExpired(c.Now()) {
-		return expired("targets.json", targets.Signed.Expires)
+		return expiredError("targets.json", targets.Signed.Expires)
 	}
 	return nil
 }
@@ -263,42 +270,42 @@ func (c *Client) fetch(ctx context.Context, name string) ([]byte, error) {
 
 func (c *Client) path() string { return filepath.Join(c.Dir, "trusted.json") }
 
-// load reads what the host believes. It begins with Root if that is new, or if a disk damaged the file.
-func (c *Client) load() (trusted, error) {
-	first := trusted{First: fleet.DigestOf(c.Root), Root: c.Root}
+// load reads the trusted state. It starts over from c.Root if the file is missing or corrupt or c.Root has changed.
+func (c *Client) load() (trustedState, error) {
+	initial := trustedState{InitialRoot: fleet.DigestOf(c.Root), Root: c.Root}
 	b, err := os.ReadFile(c.path())
 	if errors.Is(err, fs.ErrNotExist) {
-		return first, nil
+		return initial, nil
 	}
 	if err != nil {
-		return first, fmt.Errorf("read what is believed of releases: %w", err)
+		return initial, fmt.Errorf("read trusted TUF metadata: %w", err)
 	}
-	var t trusted
-	if fleet.DecodeStrict(b, &t) != nil || t.First != first.First {
-		return first, nil
+	var t trustedState
+	if fleet.DecodeStrict(b, &t) != nil || t.InitialRoot != initial.InitialRoot {
+		return initial, nil
 	}
 	return t, nil
 }
 
-func (c *Client) save(t trusted) error {
+func (c *Client) save(t trustedState) error {
 	b, err := json.Marshal(t)
 	if err != nil {
-		return fmt.Errorf("keep what is believed of releases: %w", err)
+		return fmt.Errorf("save trusted TUF metadata: %w", err)
 	}
 	tmp, err := os.CreateTemp(c.Dir, ".trusted-*")
 	if err != nil {
-		return fmt.Errorf("keep what is believed of releases: %w", err)
+		return fmt.Errorf("save trusted TUF metadata: %w", err)
 	}
 	_, err = tmp.Write(b)
 	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
 		err = os.Rename(tmp.Name(), c.path())
 	}
 	if err != nil {
-		return fmt.Errorf("keep what is believed of releases: %w", errors.Join(err, os.Remove(tmp.Name())))
+		return fmt.Errorf("save trusted TUF metadata: %w", errors.Join(err, os.Remove(tmp.Name())))
 	}
 	dir, err := os.Open(c.Dir)
 	if err != nil {
-		return fmt.Errorf("keep what is believed of releases: %w", err)
+		return fmt.Errorf("save trusted TUF metadata: %w", err)
 	}
 	return errors.Join(dir.Sync(), dir.Close())
 }

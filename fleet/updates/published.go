@@ -13,79 +13,81 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// PublishedID is the id of the one Published that a control plane has.
+// PublishedID is the ID of the singleton Published record.
 const PublishedID = "node"
 
-// Published is what a control plane holds of releases: what people signed, and what it says of it.
+// Published is the control plane's record of binary releases: the signed repository and its publication status.
 type Published struct {
-	// ID is PublishedID.
-	ID         string     `json:"id"`
+	// ID is always "node".
+	ID string `json:"id"`
+	// Repository is the offline-signed TUF repository.
 	Repository Repository `json:"repository"`
-	Online     Online     `json:"online"`
-	// Available are the releases whose files a majority of the members holds.
+	// Online is the snapshot and timestamp metadata signed by the control plane.
+	Online OnlineMetadata `json:"online"`
+	// Available is the list of versions whose files are stored on a majority of members.
 	Available []string `json:"available,omitempty"`
-	// Ends are the ends of support that were announced after the release was signed, by version.
-	Ends map[string]time.Time `json:"end_of_life,omitempty"`
-	// Promotions are how far releases were promoted, by version; the others are open to ring 0.
+	// EndOfLife is the end-of-support time by version, for dates announced after signing.
+	EndOfLife map[string]time.Time `json:"end_of_life,omitempty"`
+	// Promotions is the ring promotion by version. Other versions are available only to ring 0.
 	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
 }
 
-// Next is p with what people signed since, and signed for hosts by those of keys that it names. anew takes the place of what is
-// published even if it does not follow it: hosts that trust the root before refuse it.
-func (p Published) Next(r Repository, keys []ed25519.PrivateKey, now time.Time, anew bool) (Published, error) {
+// Next returns p with r as its repository and new online metadata signed with keys. r must be a successor of the
+// published repository unless reset is set. After a reset, nodes that trust the old root reject the repository.
+func (p Published) Next(r Repository, keys []ed25519.PrivateKey, now time.Time, reset bool) (Published, error) {
 	l, err := r.Check(now)
 	if err != nil {
 		return p, err
 	}
-	if !anew {
-		if err := p.follows(r, l); err != nil {
+	if !reset {
+		if err := p.checkSuccessor(r, l); err != nil {
 			return p, err
 		}
 	}
-	before := p.Repository
+	previous := p.Repository
 	p.ID, p.Repository = PublishedID, r
 	if p.Online, err = r.SignOnline(p.Online, keys, now); err != nil {
 		return p, err
 	}
-	p.Available = slices.DeleteFunc(slices.Clone(p.Available), func(v string) bool { return !bytes.Equal(before.Manifests[v], r.Manifests[v]) })
-	p.Ends, p.Promotions = maps.Clone(p.Ends), maps.Clone(p.Promotions)
-	maps.DeleteFunc(p.Promotions, func(v string, _ fleet.Promotion) bool { return !bytes.Equal(before.Manifests[v], r.Manifests[v]) })
-	maps.DeleteFunc(p.Ends, func(v string, _ time.Time) bool { return r.Manifests[v] == nil })
+	p.Available = slices.DeleteFunc(slices.Clone(p.Available), func(v string) bool { return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v]) })
+	p.EndOfLife, p.Promotions = maps.Clone(p.EndOfLife), maps.Clone(p.Promotions)
+	maps.DeleteFunc(p.Promotions, func(v string, _ fleet.Promotion) bool { return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v]) })
+	maps.DeleteFunc(p.EndOfLife, func(v string, _ time.Time) bool { return r.Descriptors[v] == nil })
 	return p, nil
 }
 
-// follows refuses what goes back behind p, or beside it.
-func (p Published) follows(r Repository, l Listing) error {
-	now := p.Repository
-	if len(now.Roots) == 0 {
+// checkSuccessor returns ErrConflict if r is older than the published repository or diverges from it.
+func (p Published) checkSuccessor(r Repository, l Listing) error {
+	published := p.Repository
+	if len(published.Roots) == 0 {
 		return nil
 	}
-	conflict := func(why string) error {
-		return fleet.NewError(fleet.ErrConflict, "repository", "%s: take what is published ('fleetctl release pull FILE'), repeat the change there, and have it signed", why)
+	conflict := func(reason string) error {
+		return fleet.NewError(fleet.ErrConflict, "repository", "%s: fetch the published repository with 'fleetctl release pull FILE', repeat the change, and have it signed", reason)
 	}
-	if len(r.Roots) < len(now.Roots) {
-		return conflict("the file has older keys than what is published")
+	if len(r.Roots) < len(published.Roots) {
+		return conflict("the file has older keys than the published repository")
 	}
-	for i, b := range now.Roots {
+	for i, b := range published.Roots {
 		if !sameSigned(b, r.Roots[i]) {
-			return conflict("the file has other keys than what is published")
+			return conflict("the file has different keys than the published repository")
 		}
 	}
-	targets, err := read(metadata.Targets(time.Time{}), "targets.json", now.Targets)
+	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", published.Targets)
 	if err != nil {
 		return err
 	}
 	if l.Version < targets.Signed.Version {
-		return conflict("the file is older than what is published")
+		return conflict("the file is older than the published repository")
 	}
-	if l.Version == targets.Signed.Version && !sameSigned(now.Targets, r.Targets) {
-		return conflict("somebody else published another list meanwhile")
+	if l.Version == targets.Signed.Version && !sameSigned(published.Targets, r.Targets) {
+		return conflict("a different release list was published concurrently")
 	}
 	return nil
 }
 
-// sameSigned reports whether two files say the same, whoever signed them.
+// sameSigned reports whether two metadata files have the same payload, ignoring signatures.
 func sameSigned(a, b []byte) bool {
 	var x, y struct {
 		Signed json.RawMessage `json:"signed"`
@@ -93,42 +95,47 @@ func sameSigned(a, b []byte) bool {
 	return json.Unmarshal(a, &x) == nil && json.Unmarshal(b, &y) == nil && len(x.Signed) > 0 && bytes.Equal(x.Signed, y.Signed)
 }
 
-// Summary is what is published without the signed files, which are large.
+// Summary describes the published releases without the large signed files.
 type Summary struct {
-	// Keys is the version of the root metadata, Targets the digest of the signed list, Online the version that hosts see.
-	Keys     int          `json:"keys"`
-	Targets  fleet.Digest `json:"targets"`
-	Online   int64        `json:"online"`
-	Releases []string     `json:"releases"`
-	// Available, Ends and Promotions are those of Published.
-	Available  []string                   `json:"available,omitempty"`
-	Ends       map[string]time.Time       `json:"end_of_life,omitempty"`
+	// Keys is the version of the root metadata.
+	Keys int `json:"keys"`
+	// Targets is the digest of the signed targets metadata.
+	Targets fleet.Digest `json:"targets"`
+	// Online is the version of the snapshot and timestamp metadata.
+	Online int64 `json:"online"`
+	// Releases is the list of published versions, newest first.
+	Releases []string `json:"releases"`
+	// Available is the list of versions whose files are stored on a majority of members.
+	Available []string `json:"available,omitempty"`
+	// EndOfLife is the end-of-support time by version, for dates announced after signing.
+	EndOfLife map[string]time.Time `json:"end_of_life,omitempty"`
+	// Promotions is the ring promotion by version. Other versions are available only to ring 0.
 	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
 }
 
 // Summary returns the summary of p.
 func (p Published) Summary() Summary {
-	versions := slices.SortedFunc(maps.Keys(p.Repository.Manifests), func(a, b string) int { return fleet.CompareVersions(b, a) })
-	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Available: p.Available, Ends: p.Ends, Promotions: p.Promotions, Meta: p.Meta}
+	versions := slices.SortedFunc(maps.Keys(p.Repository.Descriptors), func(a, b string) int { return fleet.CompareVersions(b, a) })
+	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Available: p.Available, EndOfLife: p.EndOfLife, Promotions: p.Promotions, Meta: p.Meta}
 }
 
-// Release returns a release that is listed, and the digest of its manifest.
+// Release returns a listed release and the digest of its descriptor.
 func (p Published) Release(version string) (n fleet.NodeRelease, d fleet.Digest, ok bool) {
-	b, ok := p.Repository.Manifests[version]
+	b, ok := p.Repository.Descriptors[version]
 	if !ok || json.Unmarshal(b, &n) != nil {
 		return n, "", false
 	}
-	if end, ok := p.Ends[version]; ok {
+	if end, ok := p.EndOfLife[version]; ok {
 		n.SupportedUntil = end
 	}
 	return n, fleet.DigestOf(b), true
 }
 
-// Releases lists the releases, the newest first.
+// Releases returns the listed releases, newest first.
 func (p Published) Releases() []fleet.NodeRelease {
 	var out []fleet.NodeRelease
-	for version := range p.Repository.Manifests {
+	for version := range p.Repository.Descriptors {
 		if n, _, ok := p.Release(version); ok {
 			out = append(out, n)
 		}

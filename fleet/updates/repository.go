@@ -18,47 +18,50 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Repository is what people sign and publish. A change leaves its metadata unsigned, until enough of them sign again.
+// Repository is the offline-signed part of a TUF repository. Every change clears the affected signatures, so a
+// threshold of signers must sign again.
 type Repository struct {
-	// Roots are all versions of the root metadata, the first one first: a host goes from the one that it knows to the last.
+	// Roots is the list of all versions of the root metadata, oldest first. Nodes follow it from their trusted root to
+	// the latest.
 	Roots [][]byte `json:"roots"`
-	// Targets lists the releases.
+	// Targets is the targets metadata, which lists the releases and patch plans.
 	Targets []byte `json:"targets"`
-	// Manifests are the manifests of the releases that are listed, by version, as they were signed.
-	Manifests map[string][]byte `json:"manifests,omitempty"`
-	// Plans are the patch plans that are listed, by name, as they were signed.
+	// Descriptors is the exact signed descriptor of each listed release, by version.
+	Descriptors map[string][]byte `json:"manifests,omitempty"`
+	// Plans is the exact signed content of each listed patch plan, by name.
 	Plans map[string][]byte `json:"plans,omitempty"`
 }
 
-// Roles say who signs what.
+// Roles assigns public keys to the TUF roles.
 type Roles struct {
-	// Root are the keys that name all others, Targets those that release. Both are kept by people, offline, and Threshold
-	// of them sign together.
-	Root      []ed25519.PublicKey `json:"root"`
-	Targets   []ed25519.PublicKey `json:"targets"`
-	Threshold int                 `json:"threshold"`
-	// Online are keys of control planes.
+	// Root is the list of offline keys that authorize all other keys.
+	Root []ed25519.PublicKey `json:"root"`
+	// Targets is the list of offline keys that sign releases.
+	Targets []ed25519.PublicKey `json:"targets"`
+	// Threshold is the number of signatures required for the root and targets roles.
+	Threshold int `json:"threshold"`
+	// Online is the list of control plane keys for the snapshot and timestamp roles.
 	Online []ed25519.PublicKey `json:"online"`
 }
 
-// New makes a repository without releases.
-func New(r Roles, expires time.Time) (Repository, error) {
+// NewRepository returns an empty, unsigned repository.
+func NewRepository(r Roles, expires time.Time) (Repository, error) {
 	targets := metadata.Targets(expires)
 	b, err := targets.ToBytes(false)
 	if err != nil {
-		return Repository{}, fmt.Errorf("make targets: %w", err)
+		return Repository{}, fmt.Errorf("create targets metadata: %w", err)
 	}
-	return Repository{Targets: b, Manifests: map[string][]byte{}}.Rotate(r, expires)
+	return Repository{Targets: b, Descriptors: map[string][]byte{}}.Rotate(r, expires)
 }
 
-// Rotate has other keys sign from now on, or the same until another time. Enough of the keys before and of the new ones sign the
-// new root; if it was not signed yet, another one takes its place.
+// Rotate adds a root with the given keys and expiry. A threshold of both the old and the new root keys must sign it. If
+// the latest root is still unsigned, Rotate replaces it.
 func (r Repository) Rotate(roles Roles, expires time.Time) (Repository, error) {
 	root := metadata.Root(expires)
 	root.Signed.Version = int64(len(r.Roots)) + 1
 	roots := slices.Clone(r.Roots)
 	if n := len(r.Roots); n > 0 {
-		last, err := read(metadata.Root(expires), RootName(int64(n)), r.Roots[n-1])
+		last, err := parseMetadata(metadata.Root(expires), RootName(int64(n)), r.Roots[n-1])
 		if err != nil {
 			return r, err
 		}
@@ -67,23 +70,23 @@ func (r Repository) Rotate(roles Roles, expires time.Time) (Repository, error) {
 		}
 	}
 	if root.Signed.Version > MaxRoots {
-		return r, fleet.NewError(fleet.ErrTooLarge, "root", "there are %d versions of the root metadata; that is the limit", MaxRoots)
+		return r, fleet.NewError(fleet.ErrTooLarge, "root", "the root metadata has reached the limit of %d versions", MaxRoots)
 	}
 	for name, keys := range map[string][]ed25519.PublicKey{metadata.ROOT: roles.Root, metadata.TARGETS: roles.Targets, metadata.SNAPSHOT: roles.Online, metadata.TIMESTAMP: roles.Online} {
-		if err := entrust(root, name, keys, roles.Threshold); err != nil {
+		if err := assignRole(root, name, keys, roles.Threshold); err != nil {
 			return r, err
 		}
 	}
 	b, err := root.ToBytes(false)
 	if err != nil {
-		return r, fmt.Errorf("make root: %w", err)
+		return r, fmt.Errorf("create root metadata: %w", err)
 	}
 	r.Roots = append(roots, b)
-	return r.change(expires, func(*metadata.TargetsType) error { return nil })
+	return r.editTargets(expires, func(*metadata.TargetsType) error { return nil })
 }
 
-// entrust gives a role to keys. The online roles need one signature: who owns one member owns the key of all.
-func entrust(root *metadata.Metadata[metadata.RootType], name string, keys []ed25519.PublicKey, threshold int) error {
+// assignRole authorizes keys for a role. Online roles have a threshold of 1 because all members share the same keys.
+func assignRole(root *metadata.Metadata[metadata.RootType], name string, keys []ed25519.PublicKey, threshold int) error {
 	if name == metadata.SNAPSHOT || name == metadata.TIMESTAMP {
 		threshold = 1
 	}
@@ -93,18 +96,18 @@ func entrust(root *metadata.Metadata[metadata.RootType], name string, keys []ed2
 			err = root.Signed.AddKey(key, name)
 		}
 		if err != nil {
-			return fmt.Errorf("make root: %w", err)
+			return fmt.Errorf("create root metadata: %w", err)
 		}
 	}
 	role := root.Signed.Roles[name]
 	if threshold < 1 || len(role.KeyIDs) < threshold {
-		return fleet.Invalid("threshold", "%d signatures are wanted of %s, and %d keys may give them", threshold, name, len(role.KeyIDs))
+		return fleet.Invalid("threshold", "invalid threshold %d for role %s, which has %d keys", threshold, name, len(role.KeyIDs))
 	}
 	role.Threshold = threshold
 	return nil
 }
 
-// Add lists a release. One that is listed never changes.
+// Add adds a release to the targets. Listed releases are immutable.
 func (r Repository) Add(n fleet.NodeRelease, expires time.Time) (Repository, error) {
 	if err := n.Validate(); err != nil {
 		return r, err
@@ -113,53 +116,53 @@ func (r Repository) Add(n fleet.NodeRelease, expires time.Time) (Repository, err
 	if err != nil {
 		return r, fmt.Errorf("add release: %w", err)
 	}
-	if len(b) > MaxManifest {
-		return r, fleet.NewError(fleet.ErrTooLarge, "release", "the manifest of release %s has %d bytes; the limit is %d", n.Version, len(b), MaxManifest)
+	if len(b) > MaxTargetBytes {
+		return r, fleet.NewError(fleet.ErrTooLarge, "release", "the descriptor of release %s has %d bytes; the limit is %d", n.Version, len(b), MaxTargetBytes)
 	}
-	if before, listed := r.Manifests[n.Version]; listed {
-		if bytes.Equal(before, b) {
+	if previous, listed := r.Descriptors[n.Version]; listed {
+		if bytes.Equal(previous, b) {
 			return r, nil
 		}
-		return r, fleet.NewError(fleet.ErrConflict, "version", "release %s is listed with another content: give this one a version of its own", n.Version)
+		return r, fleet.NewError(fleet.ErrConflict, "version", "release %s is already listed with different content: choose a new version", n.Version)
 	}
-	manifests := map[string][]byte{n.Version: b}
-	maps.Copy(manifests, r.Manifests)
-	r.Manifests = manifests
-	return r.list(ManifestName(n.Version), b, expires)
+	descriptors := map[string][]byte{n.Version: b}
+	maps.Copy(descriptors, r.Descriptors)
+	r.Descriptors = descriptors
+	return r.addTarget(DescriptorName(n.Version), b, expires)
 }
 
-// list adds a file to the targets.
-func (r Repository) list(name string, b []byte, expires time.Time) (Repository, error) {
+// addTarget adds a file to the targets.
+func (r Repository) addTarget(name string, b []byte, expires time.Time) (Repository, error) {
 	file, err := metadata.TargetFile().FromBytes(name, b, "sha256")
 	if err != nil {
-		return r, fmt.Errorf("list %s: %w", name, err)
+		return r, fmt.Errorf("add target %s: %w", name, err)
 	}
-	return r.change(expires, func(t *metadata.TargetsType) error {
+	return r.editTargets(expires, func(t *metadata.TargetsType) error {
 		t.Targets[name] = file
 		return nil
 	})
 }
 
-// Withdraw lists a release no more: no host takes it again, nor goes back to it.
+// Withdraw removes a release from the targets, so nodes neither upgrade nor roll back to it.
 func (r Repository) Withdraw(version string, expires time.Time) (Repository, error) {
-	if _, listed := r.Manifests[version]; !listed {
+	if _, listed := r.Descriptors[version]; !listed {
 		return r, fleet.NewError(fleet.ErrNotFound, "version", "release %.40s is not listed", version)
 	}
-	r.Manifests = maps.Clone(r.Manifests)
-	delete(r.Manifests, version)
-	return r.change(expires, func(t *metadata.TargetsType) error {
-		delete(t.Targets, ManifestName(version))
+	r.Descriptors = maps.Clone(r.Descriptors)
+	delete(r.Descriptors, version)
+	return r.editTargets(expires, func(t *metadata.TargetsType) error {
+		delete(t.Targets, DescriptorName(version))
 		return nil
 	})
 }
 
-// change makes the next version of the targets, which nobody signed yet.
-func (r Repository) change(expires time.Time, do func(*metadata.TargetsType) error) (Repository, error) {
-	t, err := read(metadata.Targets(expires), "targets.json", r.Targets)
+// editTargets applies edit to the targets and clears their signatures. It increments the version if they were signed.
+func (r Repository) editTargets(expires time.Time, edit func(*metadata.TargetsType) error) (Repository, error) {
+	t, err := parseMetadata(metadata.Targets(expires), "targets.json", r.Targets)
 	if err != nil {
 		return r, err
 	}
-	if err := do(&t.Signed); err != nil {
+	if err := edit(&t.Signed); err != nil {
 		return r, err
 	}
 	if len(t.Signatures) > 0 {
@@ -168,15 +171,15 @@ func (r Repository) change(expires time.Time, do func(*metadata.TargetsType) err
 	t.Signed.Expires = expires.UTC().Truncate(time.Second)
 	t.ClearSignatures()
 	if r.Targets, err = t.ToBytes(false); err != nil {
-		return r, fmt.Errorf("change targets: %w", err)
+		return r, fmt.Errorf("encode targets metadata: %w", err)
 	}
 	return r, nil
 }
 
-// Sign adds the signatures of a key to the last root and to the targets, as far as it may sign them; signing twice changes nothing.
+// Sign signs the latest root and the targets with key, as far as the key is authorized. It is idempotent.
 func (r Repository) Sign(key ed25519.PrivateKey) (Repository, error) {
 	pub, _ := key.Public().(ed25519.PublicKey)
-	id, err := keyID(pub)
+	id, err := tufKeyID(pub)
 	if err != nil {
 		return r, err
 	}
@@ -184,47 +187,47 @@ func (r Repository) Sign(key ed25519.PrivateKey) (Repository, error) {
 	if n == 0 {
 		return r, fleet.Invalid("roots", "there is no root metadata yet: run 'fleetctl release key init' first")
 	}
-	root, err := read(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
+	root, err := parseMetadata(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
 	if err != nil {
 		return r, err
 	}
-	may := slices.Contains(root.Signed.Roles[metadata.ROOT].KeyIDs, id)
+	signsRoot := slices.Contains(root.Signed.Roles[metadata.ROOT].KeyIDs, id)
 	if n > 1 {
-		before, err := read(metadata.Root(time.Time{}), RootName(int64(n-1)), r.Roots[n-2])
+		previous, err := parseMetadata(metadata.Root(time.Time{}), RootName(int64(n-1)), r.Roots[n-2])
 		if err != nil {
 			return r, err
 		}
-		may = may || slices.Contains(before.Signed.Roles[metadata.ROOT].KeyIDs, id)
+		signsRoot = signsRoot || slices.Contains(previous.Signed.Roles[metadata.ROOT].KeyIDs, id)
 	}
-	if may {
+	if signsRoot {
 		r.Roots = slices.Clone(r.Roots)
-		if r.Roots[n-1], err = sign(root, id, key); err != nil {
+		if r.Roots[n-1], err = signMetadata(root, id, key); err != nil {
 			return r, err
 		}
 	}
 	if !slices.Contains(root.Signed.Roles[metadata.TARGETS].KeyIDs, id) {
-		if !may {
-			return r, fleet.NewError(fleet.ErrDenied, "key", "this key may sign neither the root nor the releases: 'fleetctl release key rotate' says who may")
+		if !signsRoot {
+			return r, fleet.NewError(fleet.ErrDenied, "key", "this key is not authorized to sign the root or releases: authorize it with 'fleetctl release key rotate'")
 		}
 		return r, nil
 	}
-	t, err := read(metadata.Targets(time.Time{}), "targets.json", r.Targets)
+	t, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", r.Targets)
 	if err != nil {
 		return r, err
 	}
-	r.Targets, err = sign(t, id, key)
+	r.Targets, err = signMetadata(t, id, key)
 	return r, err
 }
 
-func keyID(pub ed25519.PublicKey) (string, error) {
+func tufKeyID(pub ed25519.PublicKey) (string, error) {
 	k, err := metadata.KeyFromPublicKey(pub)
 	if err != nil {
-		return "", fmt.Errorf("name key: %w", err)
+		return "", fmt.Errorf("compute key ID: %w", err)
 	}
 	return k.ID()
 }
 
-func sign[T metadata.Roles](m *metadata.Metadata[T], id string, key ed25519.PrivateKey) ([]byte, error) {
+func signMetadata[T metadata.Roles](m *metadata.Metadata[T], id string, key ed25519.PrivateKey) ([]byte, error) {
 	signer, err := signature.LoadED25519Signer(key)
 	if err != nil {
 		return nil, fmt.Errorf("sign metadata: %w", err)
@@ -236,37 +239,37 @@ func sign[T metadata.Roles](m *metadata.Metadata[T], id string, key ed25519.Priv
 	return m.ToBytes(false)
 }
 
-// Listing is what a repository says, once it was checked.
+// Listing is the verified content of a repository.
 type Listing struct {
-	// Root and Version are the versions of the root and the targets, Expires is when the first of them ends.
+	// Root and Version are the versions of the root and targets metadata. Expires is the earlier of their expiry times.
 	Root, Version int64
 	Expires       time.Time
-	// Releases are those that are listed, the newest first, and Plans the patch plans by name.
+	// Releases is sorted newest first. Plans is sorted by name.
 	Releases []fleet.NodeRelease
 	Plans    []fleet.PatchPlan
 	Roles    Roles
 }
 
-// Check returns what r lists if enough people signed all of it, for a time that is not over; else it says what is missing.
+// Check verifies the signatures, expiry and files of r and returns its content.
 func (r Repository) Check(now time.Time) (l Listing, err error) {
-	defer contain("repository", &err)
-	set, err := r.chain(now)
+	defer recoverAsError("repository", &err)
+	set, err := r.verifyRoots(now)
 	if err != nil {
 		return l, err
 	}
 	l.Root, l.Expires = set.Root.Signed.Version, set.Root.Signed.Expires
 	if set.Root.Signed.IsExpired(now) {
-		return l, expired(RootName(l.Root), l.Expires)
+		return l, expiredError(RootName(l.Root), l.Expires)
 	}
-	t, err := read(metadata.Targets(now), "targets.json", r.Targets)
+	t, err := parseMetadata(metadata.Targets(now), "targets.json", r.Targets)
 	if err != nil {
 		return l, err
 	}
 	if err := set.Root.VerifyDelegate(metadata.TARGETS, t); err != nil {
-		return l, refused("targets.json", err)
+		return l, rejectionError("targets.json", err)
 	}
 	if t.Signed.IsExpired(now) {
-		return l, expired("targets.json", t.Signed.Expires)
+		return l, expiredError("targets.json", t.Signed.Expires)
 	}
 	if t.Signed.Expires.Before(l.Expires) {
 		l.Expires = t.Signed.Expires
@@ -275,22 +278,22 @@ func (r Repository) Check(now time.Time) (l Listing, err error) {
 	if l.Roles, err = rolesOf(set.Root.Signed); err != nil {
 		return l, err
 	}
-	if l.Releases, err = r.listed(t.Signed); err != nil {
+	if l.Releases, err = r.verifyReleases(t.Signed); err != nil {
 		return l, err
 	}
-	l.Plans, err = r.plans(t.Signed)
+	l.Plans, err = r.verifyPlans(t.Signed)
 	return l, err
 }
 
-// chain verifies the roots, each by the one before.
-func (r Repository) chain(now time.Time) (*trustedmetadata.TrustedMetadata, error) {
+// verifyRoots verifies each root against its predecessor.
+func (r Repository) verifyRoots(now time.Time) (*trustedmetadata.TrustedMetadata, error) {
 	if len(r.Roots) == 0 || len(r.Roots) > MaxRoots {
-		return nil, fleet.Invalid("roots", "there are %d versions of the root metadata: give 1 to %d", len(r.Roots), MaxRoots)
+		return nil, fleet.Invalid("roots", "the repository has %d versions of the root metadata; it must have 1 to %d", len(r.Roots), MaxRoots)
 	}
 	var set *trustedmetadata.TrustedMetadata
 	for i, b := range r.Roots {
 		name := RootName(int64(i) + 1)
-		root, err := read(metadata.Root(now), name, b)
+		root, err := parseMetadata(metadata.Root(now), name, b)
 		switch {
 		case err != nil:
 			return nil, err
@@ -302,20 +305,20 @@ func (r Repository) chain(now time.Time) (*trustedmetadata.TrustedMetadata, erro
 			_, err = set.UpdateRoot(b)
 		}
 		if err != nil {
-			return nil, refused(name, err)
+			return nil, rejectionError(name, err)
 		}
 	}
 	return set, nil
 }
 
-// listed holds the manifests against the targets.
-func (r Repository) listed(t metadata.TargetsType) ([]fleet.NodeRelease, error) {
-	if here := len(r.Manifests) + len(r.Plans); len(t.Targets) != here || here > MaxPublished || t.Delegations != nil {
-		return nil, fleet.Invalid("manifests", "%d releases and patch plans are signed, and %d are here: the same %d at most are wanted, and no delegations", len(t.Targets), here, MaxPublished)
+// verifyReleases verifies all release descriptors against the targets.
+func (r Repository) verifyReleases(t metadata.TargetsType) ([]fleet.NodeRelease, error) {
+	if present := len(r.Descriptors) + len(r.Plans); len(t.Targets) != present || present > MaxPublished || t.Delegations != nil {
+		return nil, fleet.Invalid("manifests", "%d releases and patch plans are signed, and %d are present: the counts must match and be at most %d, without delegations", len(t.Targets), present, MaxPublished)
 	}
-	out := make([]fleet.NodeRelease, 0, len(r.Manifests))
-	for version, b := range r.Manifests {
-		n, err := manifest(t, version, b)
+	out := make([]fleet.NodeRelease, 0, len(r.Descriptors))
+	for version, b := range r.Descriptors {
+		n, err := verifyDescriptor(t, version, b)
 		if err != nil {
 			return nil, err
 		}
@@ -325,44 +328,45 @@ func (r Repository) listed(t metadata.TargetsType) ([]fleet.NodeRelease, error) 
 	return out, nil
 }
 
-// manifest reads the manifest of a release that t lists.
-func manifest(t metadata.TargetsType, version string, b []byte) (n fleet.NodeRelease, err error) {
-	name := ManifestName(version)
-	if err := signed(t, name, b, "release "+version); err != nil {
+// verifyDescriptor verifies and decodes a release descriptor.
+func verifyDescriptor(t metadata.TargetsType, version string, b []byte) (n fleet.NodeRelease, err error) {
+	name := DescriptorName(version)
+	if err := verifyTarget(t, name, b, "release "+version); err != nil {
 		return n, err
 	}
-	if err := json.Unmarshal(b, &n); err != nil { // not strict: a host takes releases that are newer than its program
+	// allow unknown fields, because a release can be newer than the running binary
+	if err := json.Unmarshal(b, &n); err != nil {
 		return n, fmt.Errorf("read %s: %w", name, err)
 	}
 	if n.Version != version {
-		return n, fleet.NewError(fleet.ErrDenied, "version", "%s is the manifest of release %s", name, n.Version)
+		return n, fleet.NewError(fleet.ErrDenied, "version", "%s is the descriptor of release %s", name, n.Version)
 	}
 	return n, n.Validate()
 }
 
-// signed refuses b if t does not list it by that name; what it is is for people.
-func signed(t metadata.TargetsType, name string, b []byte, what string) error {
+// verifyTarget checks b against the named target in t. label describes the file in errors.
+func verifyTarget(t metadata.TargetsType, name string, b []byte, label string) error {
 	file, ok := t.Targets[name]
 	if !ok || file == nil || len(file.Hashes["sha256"]) == 0 {
-		return fleet.NewError(fleet.ErrDenied, "version", "%.80s is not listed (any more): it was withdrawn, or people never signed it", what)
+		return fleet.NewError(fleet.ErrDenied, "version", "%.80s is not listed: it was withdrawn or never signed", label)
 	}
-	if len(b) > MaxManifest {
-		return fleet.NewError(fleet.ErrTooLarge, name, "%s has %d bytes; the limit is %d", name, len(b), MaxManifest)
+	if len(b) > MaxTargetBytes {
+		return fleet.NewError(fleet.ErrTooLarge, name, "%s has %d bytes; the limit is %d", name, len(b), MaxTargetBytes)
 	}
 	if err := file.VerifyLengthHashes(b); err != nil {
-		return refused(name, err)
+		return rejectionError(name, err)
 	}
 	return nil
 }
 
-// rolesOf reads who may sign by a root.
+// rolesOf returns the keys that root authorizes.
 func rolesOf(root metadata.RootType) (r Roles, err error) {
 	r.Threshold = root.Roles[metadata.ROOT].Threshold
 	for name, to := range map[string]*[]ed25519.PublicKey{metadata.ROOT: &r.Root, metadata.TARGETS: &r.Targets, metadata.TIMESTAMP: &r.Online} {
 		for _, id := range root.Roles[name].KeyIDs {
 			b, err := hex.DecodeString(root.Keys[id].Value.PublicKey)
 			if err != nil || len(b) != ed25519.PublicKeySize {
-				return r, fleet.Invalid("roots", "the key %.16s of %s is not of the kind Ed25519", id, name)
+				return r, fleet.Invalid("roots", "key %.16s of role %s is not an Ed25519 key", id, name)
 			}
 			*to = append(*to, b)
 		}
@@ -370,42 +374,45 @@ func rolesOf(root metadata.RootType) (r Roles, err error) {
 	return r, nil
 }
 
-// Wanted is a part of a repository that too few people signed.
-type Wanted struct {
-	// What is the part, Threshold how many are to sign it.
-	What      string `json:"what"`
-	Threshold int    `json:"threshold"`
-	// Signed are those who did, Others those who may.
+// PendingSignatures describes metadata that has not reached its signature threshold.
+type PendingSignatures struct {
+	// Subject is a description of the metadata to sign.
+	Subject string `json:"what"`
+	// Threshold is the number of required signatures.
+	Threshold int `json:"threshold"`
+	// Signed is the list of keys that have signed.
 	Signed []ed25519.PublicKey `json:"signed,omitempty"`
-	Others []ed25519.PublicKey `json:"others,omitempty"`
+	// Unsigned is the list of authorized keys that have not signed.
+	Unsigned []ed25519.PublicKey `json:"others,omitempty"`
 }
 
-// Wanted lists what lacks signatures, for people who wait for each other. Whether the signatures are good is for Check to say.
-func (r Repository) Wanted() (out []Wanted, err error) {
-	defer contain("repository", &err)
+// PendingSignatures returns the metadata that still needs signatures. It does not verify signatures; see
+// [Repository.Check].
+func (r Repository) PendingSignatures() (out []PendingSignatures, err error) {
+	defer recoverAsError("repository", &err)
 	n := len(r.Roots)
 	if n == 0 {
 		return nil, fleet.Invalid("roots", "there is no root metadata yet")
 	}
-	root, err := read(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
+	root, err := parseMetadata(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
 	if err != nil {
 		return nil, err
 	}
-	t, err := read(metadata.Targets(time.Time{}), "targets.json", r.Targets)
+	t, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", r.Targets)
 	if err != nil {
 		return nil, err
 	}
-	want := func(what string, by metadata.RootType, role string, signatures []metadata.Signature) error {
-		w := Wanted{What: what, Threshold: by.Roles[role].Threshold}
-		for _, id := range by.Roles[role].KeyIDs {
-			key, err := hex.DecodeString(by.Keys[id].Value.PublicKey)
+	addPending := func(label string, authorizing metadata.RootType, role string, signatures []metadata.Signature) error {
+		w := PendingSignatures{Subject: label, Threshold: authorizing.Roles[role].Threshold}
+		for _, id := range authorizing.Roles[role].KeyIDs {
+			key, err := hex.DecodeString(authorizing.Keys[id].Value.PublicKey)
 			if err != nil {
-				return fleet.Invalid("roots", "the key %.16s is not of the kind Ed25519", id)
+				return fleet.Invalid("roots", "key %.16s is not an Ed25519 key", id)
 			}
 			if slices.ContainsFunc(signatures, func(s metadata.Signature) bool { return s.KeyID == id }) {
 				w.Signed = append(w.Signed, key)
 			} else {
-				w.Others = append(w.Others, key)
+				w.Unsigned = append(w.Unsigned, key)
 			}
 		}
 		if len(w.Signed) < w.Threshold {
@@ -414,32 +421,32 @@ func (r Repository) Wanted() (out []Wanted, err error) {
 		return nil
 	}
 	if n > 1 {
-		before, err := read(metadata.Root(time.Time{}), RootName(int64(n-1)), r.Roots[n-2])
+		previous, err := parseMetadata(metadata.Root(time.Time{}), RootName(int64(n-1)), r.Roots[n-2])
 		if err != nil {
 			return nil, err
 		}
-		if err := want("the new keys, by the keys before", before.Signed, metadata.ROOT, root.Signatures); err != nil {
+		if err := addPending("the new keys (with the previous keys)", previous.Signed, metadata.ROOT, root.Signatures); err != nil {
 			return nil, err
 		}
 	}
-	return out, errors.Join(want("the keys", root.Signed, metadata.ROOT, root.Signatures), want("the list of releases", root.Signed, metadata.TARGETS, t.Signatures))
+	return out, errors.Join(addPending("the keys", root.Signed, metadata.ROOT, root.Signatures), addPending("the list of releases", root.Signed, metadata.TARGETS, t.Signatures))
 }
 
-// Roles are who signs by the last root.
+// Roles returns the keys that the latest root authorizes.
 func (r Repository) Roles() (roles Roles, err error) {
-	defer contain("repository", &err)
+	defer recoverAsError("repository", &err)
 	n := len(r.Roots)
 	if n == 0 {
 		return roles, fleet.Invalid("roots", "there is no root metadata yet")
 	}
-	root, err := read(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
+	root, err := parseMetadata(metadata.Root(time.Time{}), RootName(int64(n)), r.Roots[n-1])
 	if err != nil {
 		return roles, err
 	}
 	return rolesOf(root.Signed)
 }
 
-// Root is the last root metadata, which new hosts are given.
+// Root returns the latest root metadata, the trust anchor for new nodes.
 func (r Repository) Root() []byte {
 	if len(r.Roots) == 0 {
 		return nil
@@ -447,10 +454,11 @@ func (r Repository) Root() []byte {
 	return r.Roots[len(r.Roots)-1]
 }
 
-// Follows refuses r if root, which is trusted, is not among its roots. Whether the later ones follow from it is for Check to say.
-func (r Repository) Follows(root []byte) error {
+// CheckRoot returns ErrDenied unless the trusted root is one of the roots of r. [Repository.Check] verifies the rest of
+// the chain.
+func (r Repository) CheckRoot(root []byte) error {
 	if !slices.ContainsFunc(r.Roots, func(b []byte) bool { return sameSigned(b, root) }) {
-		return fleet.NewError(fleet.ErrDenied, "roots", "these releases do not come from whom you trust: no root metadata in them is the one that you have")
+		return fleet.NewError(fleet.ErrDenied, "roots", "the repository is not trusted: it does not contain your root metadata")
 	}
 	return nil
 }

@@ -253,7 +253,7 @@ dns_drain_delay: 1ms
 resolver: %s
 `, filepath.Join(c.env.Dir, c.name, id), id, host, at(strconv.Itoa(PortHTTPS)), at(strconv.Itoa(PortHTTP)), at(portAdmin), strings.Join(members, ", "), secret, resolver)
 	if c.releases != nil {
-		text += fmt.Sprintf("updates_root_file: %s\nrelease_keys: [%q]\n", c.releases.Root(), release.Public(c.releases.Rules))
+		text += fmt.Sprintf("updates_root_file: %s\nrelease_keys: [%q]\n", c.releases.Root(), release.EncodePublicKey(c.releases.Rules))
 	}
 	config, err := c.env.WriteFile(c.name+"/"+id+".yaml", []byte(text))
 	if err != nil {

@@ -176,7 +176,7 @@ func badManagedRules() (map[string][]byte, error) {
 // binary to validate it with.
 func (c *changes) publish(version string, content []byte) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
-		f, err := release.New(fleet.ReleaseRuleset, version, content)
+		f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
 		if err != nil {
 			return err
 		}

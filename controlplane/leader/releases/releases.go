@@ -32,7 +32,7 @@ type ReleaseLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer
 	// Sign returns the next version of the online metadata.
-	Sign func(updates.Published) (updates.Online, error)
+	Sign func(updates.Published) (updates.OnlineMetadata, error)
 	// Inventory queries the voters. It returns a lookup function for each voter that responded, and the total number of
 	// voters.
 	Inventory func(ctx context.Context) (has []func(fleet.Digest) bool, voters int)
@@ -52,7 +52,7 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 		return time.Hour, nil
 	}
 	next, wait, changed := p, time.Hour, false
-	if p.Online.Due(l.Now()) {
+	if p.Online.NeedsRenewal(l.Now()) {
 		online, err := l.Sign(p)
 		if err != nil {
 			l.Logger.WarnContext(ctx, "failed to sign online release metadata; nodes will reject new releases when it expires", "err", err)
@@ -62,7 +62,7 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 		}
 	}
 	next.Available = l.available(ctx, p)
-	if len(next.Available) < len(p.Repository.Manifests) {
+	if len(next.Available) < len(p.Repository.Descriptors) {
 		wait = releasePollInterval
 	}
 	if !changed && slices.Equal(next.Available, p.Available) {

@@ -43,7 +43,7 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 		pub, _ := key.Public().(ed25519.PublicKey)
 		year := time.Now().AddDate(1, 0, 0)
-		r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
+		r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
 		if err == nil {
 			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
 		}
@@ -69,9 +69,9 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 				}
 				return has, 3
 			},
-			Sign: func(p updates.Published) (updates.Online, error) {
+			Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
 				if signingFails.Load() {
-					return updates.Online{}, errors.New("no key")
+					return updates.OnlineMetadata{}, errors.New("no key")
 				}
 				return p.Repository.SignOnline(p.Online, []ed25519.PrivateKey{key}, time.Now())
 			},
@@ -110,7 +110,7 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		signingFails.Store(false)
 		time.Sleep(2 * time.Hour)
 		p, _ := s.Read().NodeReleases()
-		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(updates.OnlineLife)); remaining < updates.RenewAfter {
+		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(updates.OnlineLifetime)); remaining < updates.RenewAfter {
 			t.Errorf("metadata expires in %s, want it renewed", remaining)
 		}
 		if n := s.n.Load(); n != 5 {

@@ -39,7 +39,7 @@ func (c *cluster) startRules(effect func(*fakeNode)) {
 	}
 	c.mu.Unlock()
 	time.Sleep(time.Hour) // earlier traffic must not dilute the effect of the rules
-	f, err := release.New(fleet.ReleaseRuleset, rulesVersion, []byte("rules"))
+	f, err := release.NewFile(fleet.ReleaseRuleset, rulesVersion, []byte("rules"))
 	if err != nil {
 		c.t.Fatal(err)
 	}

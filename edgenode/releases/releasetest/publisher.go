@@ -23,7 +23,7 @@ type Publisher struct {
 
 	mu       sync.Mutex
 	repo     updates.Repository
-	newest   updates.Online
+	newest   updates.OnlineMetadata
 	contents map[fleet.Digest][]byte
 	// forged, if set, is served instead of the real metadata.
 	forged map[string][]byte
@@ -36,7 +36,7 @@ func New(t testing.TB) *Publisher {
 	t.Helper()
 	p := &Publisher{t: t, offline: key(1), online: key(2), contents: map[fleet.Digest][]byte{}}
 	offline := []ed25519.PublicKey{public(p.offline)}
-	r, err := updates.New(updates.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
+	r, err := updates.NewRepository(updates.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
 	p.publish(r, err)
 	return p
 }
@@ -55,7 +55,7 @@ func (p *Publisher) publish(r updates.Repository, err error) {
 	if err == nil {
 		r, err = r.Sign(p.offline)
 	}
-	var o updates.Online
+	var o updates.OnlineMetadata
 	if err == nil {
 		o, err = r.SignOnline(p.newest, []ed25519.PrivateKey{p.online}, time.Now())
 	}
@@ -85,7 +85,7 @@ func (p *Publisher) Publish(n fleet.NodeRelease, contents ...[]byte) fleet.Diges
 		p.contents[fleet.DigestOf(b)] = b
 	}
 	p.publish(p.repo.Add(n, time.Now().Add(time.Hour)))
-	return fleet.DigestOf(p.repo.Manifests[n.Version])
+	return fleet.DigestOf(p.repo.Descriptors[n.Version])
 }
 
 // Plan publishes a patch plan and returns its digest.
@@ -110,7 +110,7 @@ func (p *Publisher) Freeze() {
 	p.t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	o, err := p.repo.SignOnline(updates.Online{}, []ed25519.PrivateKey{p.online}, time.Now().AddDate(0, 0, -7))
+	o, err := p.repo.SignOnline(updates.OnlineMetadata{}, []ed25519.PrivateKey{p.online}, time.Now().AddDate(0, 0, -7))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func (p *Publisher) Freeze() {
 // Compromise is what an attacker who controls the members obtains: all published files and the online key.
 type Compromise struct {
 	updates.Repository
-	Online   updates.Online
+	Online   updates.OnlineMetadata
 	Key      ed25519.PrivateKey
 	Contents map[fleet.Digest][]byte
 }

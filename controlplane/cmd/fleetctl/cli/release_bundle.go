@@ -111,7 +111,7 @@ func (a *app) releaseImport() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := r.Follows(root); err != nil {
+		if err := r.CheckRoot(root); err != nil {
 			return err
 		}
 		if _, err := r.Check(a.Now()); err != nil {

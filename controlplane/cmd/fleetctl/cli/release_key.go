@@ -94,7 +94,7 @@ func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
 		}
 		*part.to = nil
 		for _, text := range part.text {
-			k, err := updates.ParseKey(strings.TrimSpace(text))
+			k, err := updates.ParsePublicKey(strings.TrimSpace(text))
 			if err != nil {
 				return r, err
 			}
@@ -124,7 +124,7 @@ func (a *app) releaseKeyInit() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		r, err := updates.New(roles, a.Now().Add(f.expires))
+		r, err := updates.NewRepository(roles, a.Now().Add(f.expires))
 		if err != nil {
 			return err
 		}
@@ -182,7 +182,7 @@ func (a *app) releaseKeySign() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		key, err := release.ParseKey(secret)
+		key, err := release.ParsePrivateKey(secret)
 		if err != nil {
 			return err
 		}
@@ -313,11 +313,11 @@ func (a *app) printWritten(path string, r updates.Repository) error {
 // printSigningStatus prints the missing signatures of a release list, or how to publish it.
 func (a *app) printSigningStatus(path string, r updates.Repository) error {
 	if a.isJSON() {
-		ws, err := r.Wanted()
+		ws, err := r.PendingSignatures()
 		if err != nil {
 			return err
 		}
-		return a.printValue(map[string]any{"file": path, "missing": append([]updates.Wanted{}, ws...)})
+		return a.printValue(map[string]any{"file": path, "missing": append([]updates.PendingSignatures{}, ws...)})
 	}
 	missing, err := missingSignatures(path, r)
 	if err != nil {
@@ -331,13 +331,13 @@ func (a *app) printSigningStatus(path string, r updates.Repository) error {
 
 // missingSignatures describes the signatures that a release list lacks. It returns "" if the list is fully signed.
 func missingSignatures(path string, r updates.Repository) (string, error) {
-	ws, err := r.Wanted()
+	ws, err := r.PendingSignatures()
 	if err != nil || len(ws) == 0 {
 		return "", err
 	}
 	var b strings.Builder
 	for _, w := range ws {
-		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; remaining signers: %s\n", w.What, len(w.Signed), w.Threshold, keyList(w.Others))
+		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; remaining signers: %s\n", w.Subject, len(w.Signed), w.Threshold, keyList(w.Unsigned))
 	}
 	_, _ = fmt.Fprintf(&b, "to sign, run: fleetctl release key sign %s --key FILE", path)
 	return b.String(), nil

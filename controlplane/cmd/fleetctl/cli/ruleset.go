@@ -276,14 +276,14 @@ func (a *app) generateSigningKey(path string) error {
 	if err != nil {
 		return fmt.Errorf("generate release key: %w", err)
 	}
-	b, err := release.EncodeKey(key)
+	b, err := release.EncodePrivateKey(key)
 	if err != nil {
 		return err
 	}
 	if err := writeNew(path, b, 0o600); err != nil {
 		return err
 	}
-	return a.printLine("%s", release.Public(key))
+	return a.printLine("%s", release.EncodePublicKey(key))
 }
 
 // writeNew writes a file and fails if it already exists.
@@ -315,7 +315,7 @@ func (a *app) rulesetSign() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		key, err := release.ParseKey(secret)
+		key, err := release.ParsePrivateKey(secret)
 		if err != nil {
 			return err
 		}
@@ -337,7 +337,7 @@ func (a *app) readRulesetFile(path string) (release.File, fleet.Release, managed
 	if err != nil {
 		return release.File{}, fleet.Release{}, managed.Content{}, err
 	}
-	f, err := release.Read(b)
+	f, err := release.ParseFile(b)
 	if err != nil {
 		return f, fleet.Release{}, managed.Content{}, err
 	}

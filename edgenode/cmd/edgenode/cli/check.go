@@ -159,7 +159,7 @@ func openRules(b []byte, configPath string) (version string, c managed.Content, 
 	if decodeErr == nil {
 		return "(unversioned)", c, nil
 	}
-	f, err := release.Read(b)
+	f, err := release.ParseFile(b)
 	if err != nil && errors.Is(decodeErr, fleet.ErrTooLarge) {
 		err = decodeErr // the input was too large to determine its format
 	}

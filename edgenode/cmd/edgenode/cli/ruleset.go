@@ -89,7 +89,7 @@ func buildCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		f, err := release.New(fleet.ReleaseRuleset, *version, content)
+		f, err := release.NewFile(fleet.ReleaseRuleset, *version, content)
 		if err != nil {
 			return err
 		}

@@ -142,7 +142,7 @@ func (a *app) accessSet() *cobra.Command {
 		Long: "Update the access policy. With --two-person-approval, high-risk actions (removing a member, granting\n" +
 			"administrator permissions, changing this policy) wait for a second user's approval. Enabling it\n" +
 			"requires two administrators, and disabling it requires approval.",
-		Example: "  fleetctl access set --four-eyes --reason 'two administrators from today'\n  fleetctl access set --max-token-days 30",
+		Example: "  fleetctl access set --two-person-approval --reason 'two administrators from today'\n  fleetctl access set --max-token-days 30",
 	}
 	twoPerson := cmd.Flags().Bool("two-person-approval", false, "require a second user's approval for high-risk actions; set to false to disable")
 	days := cmd.Flags().Int("max-token-days", 0, "maximum lifetime of a personal token, in days")

@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestOrdersOfAnAuthorityCountUntilTheirWindowIsOver(t *testing.T) {
+func TestCAState_RecentOrders(t *testing.T) {
 	t0 := time.Date(2026, 11, 22, 10, 1, 0, 0, time.UTC)
 	var a fleet.CAState
 	for _, at := range []time.Duration{0, time.Minute, 30 * time.Minute, 31 * time.Minute, 32 * time.Minute} {
@@ -27,7 +27,7 @@ func TestOrdersOfAnAuthorityCountUntilTheirWindowIsOver(t *testing.T) {
 			want = t0.Add(tc.free - time.Minute)
 		}
 		if n != 5 || !free.Equal(want) {
-			t.Errorf("limit %d: %d orders, free at %s, want %s", tc.limit, n, free, want)
+			t.Errorf("limit %d: got %d orders, free at %s, want 5 orders, free at %s", tc.limit, n, free, want)
 		}
 		if !free.IsZero() {
 			if n, _ := a.RecentOrders(free, tc.limit); n >= tc.limit {
@@ -36,14 +36,14 @@ func TestOrdersOfAnAuthorityCountUntilTheirWindowIsOver(t *testing.T) {
 		}
 	}
 	if a = a.RecordOrder(t0.Add(24 * time.Hour)); len(a.Orders) != 1 {
-		t.Errorf("what is over stays: %+v", a.Orders)
+		t.Errorf("got buckets %+v, want expired buckets removed", a.Orders)
 	}
 }
 
-func TestAnAuthorityIsNamedByItsHost(t *testing.T) {
+func TestCAName(t *testing.T) {
 	for in, want := range map[string]string{"https://ca.example:14000/dir": "ca.example:14000", "https://acme.example/directory": "acme.example", "odd": "odd"} {
 		if got := fleet.CAName(in); got != want {
-			t.Errorf("%s: %s", in, got)
+			t.Errorf("CAName(%q) = %q, want %q", in, got, want)
 		}
 	}
 }

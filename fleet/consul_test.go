@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAnOriginMayBeAConsulService(t *testing.T) {
+func TestOrigin_ParseConsul(t *testing.T) {
 	for url, want := range map[string]fleet.ConsulOrigin{
 		"consul://web":                        {Service: "web", Scheme: "http"},
 		"consul://Web_1.x?dc=eu1&tag=b&tag=a": {Service: "Web_1.x", Datacenter: "eu1", Tags: []string{"a", "b"}, Scheme: "http"},
@@ -27,7 +27,7 @@ func TestAnOriginMayBeAConsulService(t *testing.T) {
 			t.Errorf("%s: %s", url, diff)
 		}
 		if _, err := o.Parse(); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%s is a server: %v", url, err)
+			t.Errorf("Parse(%s): got %v, want ErrInvalid", url, err)
 		}
 	}
 	for _, url := range []string{
@@ -37,15 +37,15 @@ func TestAnOriginMayBeAConsulService(t *testing.T) {
 	} {
 		o := fleet.Origin{URL: url}
 		if c, err := o.ParseConsul(); !errors.Is(err, fleet.ErrInvalid) || o.Validate() == nil {
-			t.Errorf("%s is a service: %+v %v", url, c, err)
+			t.Errorf("ParseConsul(%s): got %+v, %v, want ErrInvalid", url, c, err)
 		}
 	}
 	if o := (fleet.Origin{URL: "https://consul.example.net"}); o.IsConsul() || o.Validate() != nil {
-		t.Error("a server called consul is a service")
+		t.Error("a server named consul was treated as a service")
 	}
 }
 
-func TestOneQueryForWhatIsTheSame(t *testing.T) {
+func TestConsulOrigin_Query(t *testing.T) {
 	query := func(url string) string {
 		c, err := fleet.Origin{URL: url}.ParseConsul()
 		if err != nil {
@@ -61,7 +61,7 @@ func TestOneQueryForWhatIsTheSame(t *testing.T) {
 	}
 }
 
-func TestInstancesAsOrigins(t *testing.T) {
+func TestInstance_Origin(t *testing.T) {
 	for want, i := range map[string]fleet.Instance{
 		"http://203.0.113.7:8080":      {Address: "203.0.113.7", Port: 8080},
 		"http://203.0.113.7":           {Address: "203.0.113.7"},
@@ -76,14 +76,14 @@ func TestInstancesAsOrigins(t *testing.T) {
 	}
 	for _, i := range []fleet.Instance{{}, {Address: "a/b"}, {Address: "x@203.0.113.7"}, {Address: "203.0.113.7", Port: -1}, {Address: "203.0.113.7", Port: 65536}, {Address: "one"}, {Address: "fe80::1%eth0", Port: 80}} {
 		if _, err := i.Origin("http").Parse(); err == nil {
-			t.Errorf("%+v is an origin", i)
+			t.Errorf("%+v was accepted as an origin", i)
 		}
 	}
 }
 
-func TestTheServersOfAHost(t *testing.T) {
+func TestHost_Servers(t *testing.T) {
 	h := fleet.Host{Name: "a.example.com", Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "consul://web"}}}}
-	known := func(urls ...string) fleet.HostOrigins {
+	resolved := func(urls ...string) fleet.HostOrigins {
 		r := fleet.ResolvedOrigin{URL: "consul://web"}
 		for _, u := range urls {
 			r.Instances = append(r.Instances, fleet.Origin{URL: u})
@@ -95,26 +95,26 @@ func TestTheServersOfAHost(t *testing.T) {
 		all = append(all, "http://203.0.113."+string(rune('0'+len(all)%10))+":"+string(rune('1'+len(all)/10)))
 	}
 	for _, tt := range []struct {
-		name    string
-		known   fleet.HostOrigins
-		allowed []netip.Prefix
-		want    int
-		last    string
+		name     string
+		resolved fleet.HostOrigins
+		allowed  []netip.Prefix
+		want     int
+		last     string
 	}{
-		{"nothing is known yet", fleet.HostOrigins{}, nil, 1, "https://203.0.113.1"},
-		{"instances take the place of the service", known("http://203.0.113.7", "http://203.0.113.8"), nil, 3, "http://203.0.113.8"},
-		{"an instance that is there twice counts once", known("http://203.0.113.7", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
-		{"an instance that is not allowed any more is left out", known("http://10.0.0.1", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
-		{"one that is allowed stays", known("http://10.0.0.1"), []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, 2, "http://10.0.0.1"},
-		{"there are no more than a host may have", known(all...), nil, fleet.MaxOriginsPerHost, all[fleet.MaxOriginsPerHost-2]},
+		{"unresolved service", fleet.HostOrigins{}, nil, 1, "https://203.0.113.1"},
+		{"instances replace the service", resolved("http://203.0.113.7", "http://203.0.113.8"), nil, 3, "http://203.0.113.8"},
+		{"duplicate instance", resolved("http://203.0.113.7", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
+		{"disallowed instance", resolved("http://10.0.0.1", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
+		{"allowlisted instance", resolved("http://10.0.0.1"), []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, 2, "http://10.0.0.1"},
+		{"origin limit", resolved(all...), nil, fleet.MaxOriginsPerHost, all[fleet.MaxOriginsPerHost-2]},
 	} {
-		got := h.Servers(tt.known, tt.allowed)
+		got := h.Servers(tt.resolved, tt.allowed)
 		if len(got) != tt.want || got[len(got)-1].URL != tt.last {
-			t.Errorf("%s: %v", tt.name, got)
+			t.Errorf("%s: unexpected servers %v", tt.name, got)
 		}
 	}
 	h.Spec.Origins = h.Spec.Origins[1:]
 	if got := h.Servers(fleet.HostOrigins{}, nil); len(got) != 0 {
-		t.Errorf("servers from nothing: %v", got)
+		t.Errorf("got servers %v, want none", got)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestErrorsKeepTheirKindAcrossTheWire(t *testing.T) {
+func TestError_RoundTrip(t *testing.T) {
 	for _, tc := range []struct {
 		err    error
 		name   string
@@ -37,38 +37,38 @@ func TestErrorsKeepTheirKindAcrossTheWire(t *testing.T) {
 	} {
 		k := fleet.KindOf(fmt.Errorf("around: %w", tc.err))
 		if k.Name != tc.name || k.Status != tc.status || k.Exit != tc.exit {
-			t.Errorf("%v is %+v", tc.err, k)
+			t.Errorf("KindOf(%v): unexpected kind %+v", tc.err, k)
 		}
 		if fleet.KindByName(tc.name) != k {
-			t.Errorf("the row of %s is not found by name", tc.name)
+			t.Errorf("KindByName(%s) differs from KindOf", tc.name)
 		}
 		b, err := json.Marshal(fleet.AsError(fmt.Errorf("apply: %w", fleet.NewError(tc.err, "host", "why %d", 7))))
 		if err != nil {
 			t.Fatal(err)
 		}
-		var back fleet.Error
-		if err := fleet.DecodeStrict(b, &back); err != nil {
+		var roundTripped fleet.Error
+		if err := fleet.DecodeStrict(b, &roundTripped); err != nil {
 			t.Fatal(err)
 		}
-		if diff := cmp.Diff(fleet.Error{Kind: tc.name, Field: "host", Message: "apply: why 7"}, back); diff != "" {
+		if diff := cmp.Diff(fleet.Error{Kind: tc.name, Field: "host", Message: "apply: why 7"}, roundTripped); diff != "" {
 			t.Error(diff)
 		}
-		if tc.name != "internal" && !errors.Is(&back, tc.err) {
-			t.Errorf("%s is not %v on the other side", b, tc.err)
+		if tc.name != "internal" && !errors.Is(&roundTripped, tc.err) {
+			t.Errorf("decoded %s does not match %v", b, tc.err)
 		}
 	}
 	if fleet.AsError(nil) != nil {
-		t.Error("no error became one")
+		t.Error("AsError(nil) is not nil")
 	}
 	if e := fleet.AsError(errors.New("x")); e.Kind != "internal" || e.Message != "x" {
 		t.Errorf("%+v", e)
 	}
 	if k := fleet.KindByName("from a newer version"); k.Status != 500 {
-		t.Errorf("an unknown kind is %+v", k)
+		t.Errorf("unknown kind: got %+v, want status 500", k)
 	}
 }
 
-// duties is the shared-responsibility table as it stands in the contract: V vendor, C client, - nobody, * either.
+// duties is the contractual shared-responsibility table: V is vendor, C is client, - is neither and * is either.
 const duties = `
 D1  * * *
 D2  V V C
@@ -96,10 +96,10 @@ D23 * * *
 D24 * * *
 D25 * * *`
 
-func TestWhoMayActInWhichForm(t *testing.T) {
+func TestAuthorize(t *testing.T) {
 	rows := strings.Split(strings.TrimSpace(duties), "\n")
 	if len(rows) != len(fleet.Duties) {
-		t.Fatalf("%d duties, the contract has %d", len(fleet.Duties), len(rows))
+		t.Fatalf("got %d duties, want %d", len(fleet.Duties), len(rows))
 	}
 	for i, row := range rows {
 		cells := strings.Fields(row)
@@ -123,28 +123,28 @@ func TestWhoMayActInWhichForm(t *testing.T) {
 	}
 }
 
-func TestRefusalsPointToTheOwner(t *testing.T) {
+func TestAuthorize_ErrorMessages(t *testing.T) {
 	for _, tc := range []struct {
-		duty  fleet.DutyID
-		form  fleet.Form
-		party fleet.Party
-		says  string
+		duty    fleet.DutyID
+		form    fleet.Form
+		party   fleet.Party
+		wantErr string
 	}{
 		{fleet.DutyPatching, fleet.Hybrid, fleet.Vendor, "belongs to the client in the form hybrid"},
 		{fleet.DutyPatching, fleet.SecurityEdge, fleet.Client, "belongs to the vendor in the form security_edge"},
 		{fleet.DutyAttestation, fleet.OnPremise, fleet.Client, "is not provided in the form on_premise"},
-		{"D99", fleet.Hybrid, fleet.Vendor, "no known duty"},
+		{"D99", fleet.Hybrid, fleet.Vendor, "unknown duty"},
 	} {
-		if err := fleet.Authorize(tc.duty, tc.form, tc.party); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%v, want %q", err, tc.says)
+		if err := fleet.Authorize(tc.duty, tc.form, tc.party); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), tc.wantErr) {
+			t.Errorf("got %v, want %q", err, tc.wantErr)
 		}
 	}
 	if err := fleet.Authorize(fleet.DutyPatching, "cloud", fleet.Vendor); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("an unknown form: %v", err)
+		t.Errorf("unknown form: got %v, want ErrInvalid", err)
 	}
 }
 
-func TestIdentifiersAreLabels(t *testing.T) {
+func TestValidateID(t *testing.T) {
 	for _, s := range []string{"a", "0", "a-b", "n1", strings.Repeat("a", 63)} {
 		if err := fleet.ValidateID("node", fleet.NodeID(s)); err != nil {
 			t.Error(err)
@@ -154,12 +154,12 @@ func TestIdentifiersAreLabels(t *testing.T) {
 		err := fleet.ValidateID("node", fleet.NodeID(s))
 		var e *fleet.Error
 		if !errors.As(err, &e) || e.Field != "node" || !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q: %v", s, err)
+			t.Errorf("%q: got %v, want ErrInvalid", s, err)
 		}
 	}
 }
 
-func TestSPIFFEIdentities(t *testing.T) {
+func TestParseSPIFFE(t *testing.T) {
 	for uri, want := range map[string]fleet.Identity{
 		fleet.MemberSPIFFE("c1", "m1"): {Cluster: "c1", Member: "m1"},
 		fleet.NodeSPIFFE("c1", "n1"):   {Cluster: "c1", Node: "n1"},
@@ -173,7 +173,7 @@ func TestSPIFFEIdentities(t *testing.T) {
 		"https://c1/node/n1", "spiffe://c1/node/n.1", "spiffe://c1/node/*", "spiffe://C1/node/n1", "spiffe://c1/NODE/n1", "SPIFFE://c1/node/n1", "spiffe://c1/node/n1?x",
 	} {
 		if got, err := fleet.ParseSPIFFE(uri); !errors.Is(err, fleet.ErrDenied) || got != (fleet.Identity{}) {
-			t.Errorf("%q: %+v, %v", uri, got, err)
+			t.Errorf("%q: got %+v, %v, want ErrDenied", uri, got, err)
 		}
 	}
 }
@@ -186,17 +186,17 @@ func FuzzParseSPIFFE(f *testing.F) {
 		if err != nil {
 			return
 		}
-		back := fleet.NodeSPIFFE(id.Cluster, id.Node)
+		roundTripped := fleet.NodeSPIFFE(id.Cluster, id.Node)
 		if id.Member != "" {
-			back = fleet.MemberSPIFFE(id.Cluster, id.Member)
+			roundTripped = fleet.MemberSPIFFE(id.Cluster, id.Member)
 		}
-		if back != uri || (id.Node == "") == (id.Member == "") {
-			t.Errorf("%q reads as %+v", uri, id)
+		if roundTripped != uri || (id.Node == "") == (id.Member == "") {
+			t.Errorf("%q does not round-trip: parsed as %+v", uri, id)
 		}
 	})
 }
 
-func TestHostNames(t *testing.T) {
+func TestParseHostName(t *testing.T) {
 	for _, s := range []string{"a.b", "api.example.com", "xn--bcher-kva.example", "1.example", strings.Repeat(strings.Repeat("a", 49)+".", 5) + "bcd"} {
 		if n, err := fleet.ParseHostName(s); err != nil || string(n) != s {
 			t.Errorf("%q: %q, %v", s, n, err)
@@ -207,7 +207,7 @@ func TestHostNames(t *testing.T) {
 		"ä.example", "a.b\n", strings.Repeat("a", 64) + ".example", strings.Repeat("a.", 127),
 	} {
 		if n, err := fleet.ParseHostName(s); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q: %q, %v", s, n, err)
+			t.Errorf("%q: got %q, %v, want ErrInvalid", s, n, err)
 		}
 	}
 	for _, tc := range []struct {
@@ -222,7 +222,7 @@ func TestHostNames(t *testing.T) {
 		{"example.com.evil.net", "example.com", false},
 	} {
 		if got := tc.h.Within(tc.zone); got != tc.want {
-			t.Errorf("%s within %s is %v", tc.h, tc.zone, got)
+			t.Errorf("%s.Within(%s) = %v", tc.h, tc.zone, got)
 		}
 	}
 }
@@ -236,12 +236,12 @@ func FuzzParseHostName(f *testing.F) {
 			return
 		}
 		if _, ip := netip.ParseAddr(s); ip == nil || string(n) != s || len(s) > 253 || strings.ToLower(s) != s {
-			t.Errorf("%q is a host name", s)
+			t.Errorf("accepted invalid host name %q", s)
 		}
 	})
 }
 
-func TestAuditChainShowsEveryChange(t *testing.T) {
+func TestVerifyAudit(t *testing.T) {
 	chain := func() []fleet.AuditEntry {
 		prev, out := fleet.AuditGenesis, []fleet.AuditEntry{}
 		for i := range uint64(5) {
@@ -260,41 +260,41 @@ func TestAuditChainShowsEveryChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := fleet.VerifyAudit(chain()[2:]); err != nil {
-		t.Fatal("a later part:", err)
+		t.Fatal("suffix of the chain:", err)
 	}
 	if err := fleet.VerifyAudit(nil); err != nil {
 		t.Fatal(err)
 	}
 	for name, change := range map[string]func([]fleet.AuditEntry) []fleet.AuditEntry{
-		"the reason changed":    func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Reason = "x"; return es },
-		"the time changed":      func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Time = es[2].Time.Add(1); return es },
-		"the actor changed":     func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Name = "x"; return es },
-		"what was before":       func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Before = nil; return es },
-		"what was after":        func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].After = json.RawMessage(`{}`); return es },
-		"the tenant changed":    func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Tenant = "x"; return es },
-		"an entry removed":      func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es[:2], es[3:]...) },
-		"an entry added":        func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es, es[4]) },
-		"two entries swapped":   func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2], es[3] = es[3], es[2]; return es },
-		"the hash changed":      func(es []fleet.AuditEntry) []fleet.AuditEntry { es[4].Hash = es[3].Hash; return es },
-		"renumbered and rehung": func(es []fleet.AuditEntry) []fleet.AuditEntry { return rehang(t, es[1:]) },
-		"an entry rehashed": func(es []fleet.AuditEntry) []fleet.AuditEntry {
+		"reason changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Reason = "x"; return es },
+		"time changed":             func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Time = es[2].Time.Add(1); return es },
+		"actor changed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Name = "x"; return es },
+		"before changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Before = nil; return es },
+		"after changed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].After = json.RawMessage(`{}`); return es },
+		"tenant changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Tenant = "x"; return es },
+		"entry removed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es[:2], es[3:]...) },
+		"entry added":              func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es, es[4]) },
+		"entries swapped":          func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2], es[3] = es[3], es[2]; return es },
+		"hash changed":             func(es []fleet.AuditEntry) []fleet.AuditEntry { es[4].Hash = es[3].Hash; return es },
+		"renumbered and rechained": func(es []fleet.AuditEntry) []fleet.AuditEntry { return rechain(t, es[1:]) },
+		"entry rehashed": func(es []fleet.AuditEntry) []fleet.AuditEntry {
 			es[2].Reason = "x"
 			es[2], _ = es[2].Chain(es[2].Prev)
 			return es
 		},
-		"the start cut off and another made": func(es []fleet.AuditEntry) []fleet.AuditEntry {
+		"forged genesis": func(es []fleet.AuditEntry) []fleet.AuditEntry {
 			es[1], _ = es[1].Chain(fleet.AuditGenesis)
 			return es[1:2]
 		},
 	} {
 		if err := fleet.VerifyAudit(change(chain())); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrCorrupt", name, err)
 		}
 	}
 }
 
-// rehang gives the entries new numbers from 1 and new hashes, with the old predecessor of the first.
-func rehang(t *testing.T, es []fleet.AuditEntry) []fleet.AuditEntry {
+// rechain renumbers and rehashes the entries from 1, preserving Prev of the first entry.
+func rechain(t *testing.T, es []fleet.AuditEntry) []fleet.AuditEntry {
 	t.Helper()
 	prev := es[0].Prev
 	for i := range es {
@@ -308,45 +308,45 @@ func rehang(t *testing.T, es []fleet.AuditEntry) []fleet.AuditEntry {
 	return es
 }
 
-func TestVersionsCompareByIncarnationThenGeneration(t *testing.T) {
+func TestVersion_Compare(t *testing.T) {
 	ordered := []fleet.Version{{}, {Incarnation: 1, Generation: 1}, {Incarnation: 1, Generation: 2}, {Incarnation: 1, Generation: 1 << 63}, {Incarnation: 2}, {Incarnation: 2, Generation: 1}}
 	for i, v := range ordered {
 		for j, w := range ordered {
 			if got := v.Compare(w); (got < 0) != (i < j) || (got > 0) != (i > j) {
-				t.Errorf("%v against %v is %d", v, w, got)
+				t.Errorf("%v.Compare(%v) = %d", v, w, got)
 			}
 		}
 	}
 	r := fleet.ManifestReport{Version: fleet.Version{Incarnation: 1, Generation: 5}}
 	if !r.Applied(fleet.Version{Incarnation: 1, Generation: 5}) || !r.Applied(fleet.Version{Incarnation: 1, Generation: 4}) || r.Applied(fleet.Version{Incarnation: 2, Generation: 1}) {
-		t.Error("an ACK covers its version and those before it")
+		t.Error("an ACK must cover exactly its version and older versions")
 	}
 	r.Reason = "no"
 	if r.Applied(fleet.Version{}) {
-		t.Error("a NACK is no ACK")
+		t.Error("a NACK was reported as applied")
 	}
 }
 
-func TestReportsAreBounded(t *testing.T) {
-	good := fleet.Report{Node: "n1", Boot: "b1", Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "garbage of a refused head", Reason: "no"}, {Kind: fleet.ManifestCerts}}}
+func TestReport_Validate(t *testing.T) {
+	good := fleet.Report{Node: "n1", Boot: "b1", Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "garbage of a rejected manifest", Reason: "no"}, {Kind: fleet.ManifestCerts}}}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
 	long := strings.Repeat("x", 5000)
 	for name, change := range map[string]func(*fleet.Report){
 		"no node":            func(r *fleet.Report) { r.Node = "" },
-		"a long boot":        func(r *fleet.Report) { r.Boot = long },
-		"a long version":     func(r *fleet.Report) { r.Software = long },
-		"too many heads":     func(r *fleet.Report) { r.Manifests = make([]fleet.ManifestReport, 4) },
-		"an unknown kind":    func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "x"}} },
-		"a kind twice":       func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs"}, {Kind: "certs"}} },
-		"a long reason":      func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Reason: long}} },
-		"a long root digest": func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Root: fleet.Digest(long)}} },
+		"long boot":          func(r *fleet.Report) { r.Boot = long },
+		"long version":       func(r *fleet.Report) { r.Software = long },
+		"too many manifests": func(r *fleet.Report) { r.Manifests = make([]fleet.ManifestReport, 4) },
+		"unknown kind":       func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "x"}} },
+		"duplicate kind":     func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs"}, {Kind: "certs"}} },
+		"long reason":        func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Reason: long}} },
+		"long root digest":   func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Root: fleet.Digest(long)}} },
 	} {
 		r := good
 		change(&r)
 		if err := r.Validate(); err == nil {
-			t.Errorf("%s is accepted", name)
+			t.Errorf("%s: got nil, want an error", name)
 		}
 	}
 }
@@ -360,7 +360,7 @@ func TestDecodeStrict(t *testing.T) {
 	}
 	for _, s := range []string{"", "{", `{"b":1}`, `{"a":1}{}`, `{"a":1} x`, `{"a":"1"}`, `[]`} {
 		if err := fleet.DecodeStrict([]byte(s), &v); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q: %v", s, err)
+			t.Errorf("%q: got %v, want ErrInvalid", s, err)
 		}
 	}
 }

@@ -17,11 +17,11 @@ func event() fleet.Event {
 	}
 }
 
-func TestEventOfAnyClientInputFitsAMessageOnceClipped(t *testing.T) {
+func TestEvent_Truncate(t *testing.T) {
 	for name, s := range map[string]string{
 		"control characters": strings.Repeat("\x01", 1<<20),
 		"invalid UTF-8":      strings.Repeat("a\xff", 1<<20),
-		"cut in a rune":      strings.Repeat("x€", 1<<20),
+		"split rune":         strings.Repeat("x€", 1<<20),
 		"HTML":               strings.Repeat("<", 1<<20),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -33,13 +33,13 @@ func TestEventOfAnyClientInputFitsAMessageOnceClipped(t *testing.T) {
 				e.Rules = append(e.Rules, fleet.MatchedRule{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"})
 			}
 			if err := e.Validate(); !errors.Is(err, fleet.ErrTooLarge) {
-				t.Fatalf("before: %v", err)
+				t.Fatalf("before truncation: got %v, want ErrTooLarge", err)
 			}
 			b, err := json.Marshal(fleet.EventMessage{Event: e.Truncate()})
 			if err != nil || len(b) > fleet.MaxEventBytes {
 				t.Fatal(len(b), err)
 			}
-			// What a member reads is judged by the same limits.
+			// Members validate the decoded event against the same limits.
 			var m fleet.EventMessage
 			if err := fleet.DecodeStrict(b, &m); err != nil {
 				t.Fatal(err)
@@ -48,19 +48,19 @@ func TestEventOfAnyClientInputFitsAMessageOnceClipped(t *testing.T) {
 				t.Error(err)
 			}
 			if e.Path != s || e.Rules[0].ID != "942100" || e.MaskedPoints[0] != s {
-				t.Error("Clip changed its receiver")
+				t.Error("Truncate modified its receiver")
 			}
 		})
 	}
 }
 
-func TestEventIdentityIsChecked(t *testing.T) {
+func TestEvent_Validate(t *testing.T) {
 	for name, change := range map[string]func(*fleet.Event){
 		"no node":            func(e *fleet.Event) { e.NodeID = "" },
 		"no boot":            func(e *fleet.Event) { e.Boot = "" },
 		"no tenant":          func(e *fleet.Event) { e.Tenant = "" },
 		"sequence 0":         func(e *fleet.Event) { e.Seq = 0 },
-		"id of another":      func(e *fleet.Event) { e.ID = "n2:b1:7" },
+		"mismatched ID":      func(e *fleet.Event) { e.ID = "n2:b1:7" },
 		"no time":            func(e *fleet.Event) { e.Time = time.Time{} },
 		"no status":          func(e *fleet.Event) { e.Status = "" },
 		"no type":            func(e *fleet.Event) { e.Type = "" },
@@ -70,7 +70,7 @@ func TestEventIdentityIsChecked(t *testing.T) {
 		e := event()
 		change(&e)
 		if err := e.Validate(); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrInvalid", name, err)
 		}
 	}
 	if err := event().Validate(); err != nil {
@@ -78,14 +78,14 @@ func TestEventIdentityIsChecked(t *testing.T) {
 	}
 }
 
-func TestEventIDRoundTrip(t *testing.T) {
+func TestParseEventID(t *testing.T) {
 	n, b, s, err := fleet.ParseEventID(fleet.NewEventID("n1", "b1", 42))
 	if err != nil || n != "n1" || b != "b1" || s != 42 {
 		t.Error(n, b, s, err)
 	}
 	for _, bad := range []fleet.EventID{"", "n1:b1", "n1:b1:x", "n1:b1:-1", "n1:b1:+1", "n1:b1:01", "n1:b1:1:1", "N:b:1", "a:b:18446744073709551615"} {
 		if _, _, _, err := fleet.ParseEventID(bad); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want ErrInvalid", bad, err)
 		}
 	}
 }

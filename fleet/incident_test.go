@@ -12,12 +12,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-var slow = fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{"n1"}, Tenants: []fleet.TenantID{"shop"}}
+var incidentSpec = fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{"n1"}, Tenants: []fleet.TenantID{"shop"}}
 
-// incident was opened, and then was in the states that follow.
+// incident returns an incident that was opened and then moved through states.
 func incident(t *testing.T, states ...fleet.IncidentState) fleet.Incident {
 	t.Helper()
-	i := fleet.Incident{ID: "in-1", IncidentSpec: slow, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "anna", State: fleet.IncidentOpen, Reason: "first"}}}
+	i := fleet.Incident{ID: "in-1", IncidentSpec: incidentSpec, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "anna", State: fleet.IncidentOpen, Reason: "first"}}}
 	for _, s := range states {
 		next, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: s, Reason: "why"})
 		if err != nil {
@@ -28,11 +28,11 @@ func incident(t *testing.T, states ...fleet.IncidentState) fleet.Incident {
 	return i
 }
 
-func TestAnIncidentGoesOnUntilItIsResolved(t *testing.T) {
+func TestIncident_Advance(t *testing.T) {
 	const open, acknowledged, mitigated, resolved = fleet.IncidentOpen, fleet.IncidentAcknowledged, fleet.IncidentMitigated, fleet.IncidentResolved
 	for _, test := range []struct {
-		before []fleet.IncidentState
-		may    []fleet.IncidentState
+		before  []fleet.IncidentState
+		allowed []fleet.IncidentState
 	}{
 		{nil, []fleet.IncidentState{acknowledged, mitigated, resolved}},
 		{[]fleet.IncidentState{acknowledged}, []fleet.IncidentState{mitigated, resolved}},
@@ -42,7 +42,7 @@ func TestAnIncidentGoesOnUntilItIsResolved(t *testing.T) {
 		i := incident(t, test.before...)
 		for _, to := range []fleet.IncidentState{open, acknowledged, mitigated, resolved} {
 			next, err := i.Advance(fleet.IncidentEvent{State: to, Reason: "why"})
-			if want := slices.Contains(test.may, to); want != (err == nil) || !want && !errors.Is(err, fleet.ErrConflict) {
+			if want := slices.Contains(test.allowed, to); want != (err == nil) || !want && !errors.Is(err, fleet.ErrConflict) {
 				t.Errorf("%s to %s: %v", i.State, to, err)
 			} else if want && (next.State != to || len(next.History) != len(i.History)+1) {
 				t.Errorf("%s to %s: %+v", i.State, to, next)
@@ -50,14 +50,14 @@ func TestAnIncidentGoesOnUntilItIsResolved(t *testing.T) {
 		}
 	}
 	if _, err := incident(t).Advance(fleet.IncidentEvent{State: "gone"}); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("a state that there is not: %v", err)
+		t.Errorf("unknown state: got %v, want ErrInvalid", err)
 	}
 	if _, err := incident(t).Advance(fleet.IncidentEvent{State: resolved}); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("resolved without a reason: %v", err)
+		t.Errorf("resolved without a reason: got %v, want ErrInvalid", err)
 	}
 }
 
-func TestAnIncidentIsBounded(t *testing.T) {
+func TestIncident_Limits(t *testing.T) {
 	var states []fleet.IncidentState
 	for range fleet.MaxIncidentEvents {
 		states = append(states, fleet.IncidentMitigated, fleet.IncidentAcknowledged)
@@ -71,22 +71,22 @@ func TestAnIncidentIsBounded(t *testing.T) {
 		many = append(many, fleet.TenantID(fmt.Sprint("t", n)))
 	}
 	if _, err := i.Advance(fleet.IncidentEvent{State: fleet.IncidentMitigated}, many...); !errors.Is(err, fleet.ErrTooLarge) {
-		t.Errorf("%d tenants: %v", len(many)+1, err)
+		t.Errorf("%d tenants: got %v, want ErrTooLarge", len(many)+1, err)
 	}
 	for name, change := range map[string]func(*fleet.IncidentSpec){
-		"no title":     func(s *fleet.IncidentSpec) { s.Title = "" },
-		"a long title": func(s *fleet.IncidentSpec) { s.Title = strings.Repeat("x", fleet.MaxIncidentTitle+1) },
-		"no severity":  func(s *fleet.IncidentSpec) { s.Severity = "" },
-		"many nodes":   func(s *fleet.IncidentSpec) { s.Nodes = make([]fleet.NodeID, fleet.MaxIncidentLinks+1) },
+		"no title":       func(s *fleet.IncidentSpec) { s.Title = "" },
+		"long title":     func(s *fleet.IncidentSpec) { s.Title = strings.Repeat("x", fleet.MaxIncidentTitle+1) },
+		"no severity":    func(s *fleet.IncidentSpec) { s.Severity = "" },
+		"too many nodes": func(s *fleet.IncidentSpec) { s.Nodes = make([]fleet.NodeID, fleet.MaxIncidentLinks+1) },
 	} {
-		s := slow
+		s := incidentSpec
 		if change(&s); s.Validate() == nil {
-			t.Errorf("%s is accepted", name)
+			t.Errorf("%s: got nil, want an error", name)
 		}
 	}
 }
 
-func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
+func TestIncident_ForTenant(t *testing.T) {
 	i := incident(t)
 	i.Group, i.Rollout = "eu", "ro-1"
 	i, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: fleet.IncidentAcknowledged, Reason: "why"}, "mill", "shop")
@@ -95,33 +95,33 @@ func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 	}
 	got, ok := i.ForTenant("shop")
 	want := fleet.Incident{
-		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: slow.Title, Severity: slow.Severity, Tenants: []fleet.TenantID{"shop"}}, State: fleet.IncidentAcknowledged,
+		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: incidentSpec.Title, Severity: incidentSpec.Severity, Tenants: []fleet.TenantID{"shop"}}, State: fleet.IncidentAcknowledged,
 		History: []fleet.IncidentEvent{{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "why"}},
 	}
 	if diff := cmp.Diff(want, got); !ok || diff != "" {
 		t.Error(ok, diff)
 	}
 	if i.History[0].Actor != "anna" {
-		t.Error("the incident itself changed")
+		t.Error("ForTenant modified its receiver")
 	}
 	if _, ok := i.ForTenant("forge"); ok {
-		t.Error("a tenant sees what does not concern it")
+		t.Error("the incident is visible to an unaffected tenant")
 	}
 }
 
-func TestAPatchPlanThatFailsTellsPeopleOnce(t *testing.T) {
+func TestNodeRollout_IncidentForPatchPlan(t *testing.T) {
 	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged}}}
 	r.State, r.Cause = fleet.NodeRolloutHalted, fleet.CauseCanaryFailed
-	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no other host takes it" || !slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
-		t.Errorf("%v %+v", ok, s)
+	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no further nodes are patched" || !slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
+		t.Errorf("halted rollout: got %v, %+v", ok, s)
 	}
 	r.State = fleet.NodeRolloutFailed
 	if _, s, ok := r.Incident(); ok {
-		t.Errorf("again: %+v", s)
+		t.Errorf("failed rollout opened a second incident: %+v", s)
 	}
 }
 
-func TestARolloutThatFailsTellsPeople(t *testing.T) {
+func TestNodeRollout_Incident(t *testing.T) {
 	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateCommitted}, {Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"}, {Node: "n3", State: fleet.NodeUpdateStaged}}}
 	seen := map[string]bool{}
 	for _, test := range []struct {

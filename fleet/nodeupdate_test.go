@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestANodeSaysHowItStandsAgainstTheReleases(t *testing.T) {
+func TestCatalog_VersionStatus(t *testing.T) {
 	now := time.Date(2027, 7, 1, 12, 0, 0, 0, time.UTC)
 	amd := map[string]fleet.Binaries{"linux/amd64": {}}
 	c := fleet.Catalog{Available: []string{"1.0.0", "1.1.0", "1.2.0"}, Listed: []fleet.NodeRelease{
@@ -29,22 +29,22 @@ func TestANodeSaysHowItStandsAgainstTheReleases(t *testing.T) {
 		newest  string
 		overdue string
 	}{
-		"the newest that it can have":  {"1.1.0", fleet.UpToDate, "", ""},
-		"one with a hole for too long": {"1.3.0", fleet.UpToDate, "", "cve-1 (critical) of release 1.3.0 was to be gone by 2027-07-01"},
-		"one whose support is over":    {"1.0.0", fleet.EndOfLife, "1.1.0", "ended on 2027-07-01"},
-		"one that was withdrawn":       {"1.0.5", fleet.EndOfLife, "1.1.0", "not listed any more"},
-		"what it was installed with":   {"", fleet.UpdateAvailable, "1.1.0", ""},
+		"newest available release":    {"1.1.0", fleet.UpToDate, "", ""},
+		"overdue finding":             {"1.3.0", fleet.UpToDate, "", "cve-1 (critical) of release 1.3.0 had to be remediated by 2027-07-01"},
+		"end of life":                 {"1.0.0", fleet.EndOfLife, "1.1.0", "ended on 2027-07-01"},
+		"withdrawn":                   {"1.0.5", fleet.EndOfLife, "1.1.0", "no longer published"},
+		"originally installed binary": {"", fleet.UpdateAvailable, "1.1.0", ""},
 	} {
 		n := fleet.Node{Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", Release: test.current}}}
 		u := c.VersionStatus(n, now)
 		if u == nil || u.State != test.state || u.Newest != test.newest || (u.Overdue == "") != (test.overdue == "") || !strings.Contains(u.Overdue, test.overdue) {
-			t.Errorf("%s: %+v", name, u)
+			t.Errorf("%s: unexpected status %+v", name, u)
 		}
 	}
 	if u := c.VersionStatus(fleet.Node{}, now); u != nil {
-		t.Errorf("a node without a supervisor: %+v", u)
+		t.Errorf("node without a supervisor: got %+v, want nil", u)
 	}
 	if u := (fleet.Catalog{}).VersionStatus(fleet.Node{Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: "1.0.0"}}}, now); u != nil {
-		t.Errorf("nothing is published: %+v", u)
+		t.Errorf("empty catalog: got %+v, want nil", u)
 	}
 }

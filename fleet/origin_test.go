@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// forms are the ways in which the IPv4 address w.x.y.z, given as four bytes, can be written as an address.
+// forms contains every encoding of an IPv4 address as an IPv4 or IPv6 address.
 var forms = map[string]func(b [4]byte) netip.Addr{
 	"plain":  netip.AddrFrom4,
 	"mapped": func(b [4]byte) netip.Addr { return v6("::ffff:0:0", b, 12) },
@@ -28,26 +28,26 @@ func v6(prefix string, b [4]byte, at int) netip.Addr {
 	return netip.AddrFrom16(a)
 }
 
-func TestOriginGuardRefusesEveryFormOfANonPublicIPv4Address(t *testing.T) {
+func TestCheckOriginAddr_RejectsNonPublicIPv4(t *testing.T) {
 	for _, addr := range []string{
 		"0.0.0.0", "0.1.2.3", "10.0.0.1", "100.64.0.1", "127.0.0.1", "127.255.255.254", "172.16.0.1", "172.31.255.255",
 		"192.0.0.8", "192.168.1.1", "198.18.0.1", "224.0.0.1", "239.1.1.1", "240.0.0.1", "255.255.255.255",
 		"169.254.169.254", "169.254.170.2", "169.254.0.1", "168.63.129.16", "100.100.100.200", "192.0.0.192",
 	} {
 		b := netip.MustParseAddr(addr).As4()
-		for form, make := range forms {
-			if a := make(b); fleet.CheckOriginAddr(a, nil, nil) == nil {
+		for form, encode := range forms {
+			if a := encode(b); fleet.CheckOriginAddr(a, nil, nil) == nil {
 				t.Errorf("%s (%s as %s) is allowed", a, form, addr)
 			}
 		}
 	}
 }
 
-func TestOriginGuardAllowsPublicAddresses(t *testing.T) {
+func TestCheckOriginAddr_AllowsPublic(t *testing.T) {
 	for _, addr := range []string{"203.0.113.10", "8.8.8.8", "1.1.1.1", "100.63.255.255", "172.32.0.1", "192.0.1.1", "223.255.255.255"} {
 		b := netip.MustParseAddr(addr).As4()
-		for form, make := range forms {
-			if err := fleet.CheckOriginAddr(make(b), nil, nil); err != nil {
+		for form, encode := range forms {
+			if err := fleet.CheckOriginAddr(encode(b), nil, nil); err != nil {
 				t.Errorf("%s as %s: %v", addr, form, err)
 			}
 		}
@@ -59,7 +59,7 @@ func TestOriginGuardAllowsPublicAddresses(t *testing.T) {
 	}
 }
 
-func TestOriginGuardRefusesNonPublicIPv6Addresses(t *testing.T) {
+func TestCheckOriginAddr_RejectsNonPublicIPv6(t *testing.T) {
 	for _, addr := range []string{
 		"::", "::1", "::2", "fc00::1", "fd12:3456::1", "fe80::1", "fe80::1%eth0", "febf::1", "fec0::1", "ff02::1",
 		"64:ff9b:1::a00:1", "100::1", "2001::1", "2001:0:4136:e378:8000:63bf:3fff:fdd2", "2001:20::1",
@@ -71,17 +71,17 @@ func TestOriginGuardRefusesNonPublicIPv6Addresses(t *testing.T) {
 		}
 	}
 	if err := fleet.CheckOriginAddr(netip.Addr{}, nil, nil); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("no address: %v", err)
+		t.Errorf("zero address: got %v, want ErrInvalid", err)
 	}
 }
 
-func TestOperatorOpensPrivateRangesAndNeverMetadata(t *testing.T) {
+func TestCheckOriginAddr_Allowlist(t *testing.T) {
 	allowed := []netip.Prefix{
 		netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0"),
 	}
 	for _, addr := range []string{"10.1.2.3", "127.0.0.1", "192.168.0.1", "fd12::1"} {
 		if err := fleet.CheckOriginAddr(netip.MustParseAddr(addr), allowed, nil); err != nil {
-			t.Errorf("%s although opened: %v", addr, err)
+			t.Errorf("allowlisted %s was rejected: %v", addr, err)
 		}
 	}
 	for _, addr := range []string{
@@ -91,8 +91,8 @@ func TestOperatorOpensPrivateRangesAndNeverMetadata(t *testing.T) {
 		a := netip.MustParseAddr(addr)
 		tried := map[string]netip.Addr{"plain": a}
 		if a.Is4() {
-			for form, make := range forms {
-				tried[form] = make(a.As4())
+			for form, encode := range forms {
+				tried[form] = encode(a.As4())
 			}
 		}
 		for form, a := range tried {
@@ -102,34 +102,34 @@ func TestOperatorOpensPrivateRangesAndNeverMetadata(t *testing.T) {
 		}
 	}
 	ten := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
-	for form, make := range forms {
-		if err := fleet.CheckOriginAddr(make([4]byte{10, 1, 2, 3}), ten, nil); err != nil {
-			t.Errorf("10.1.2.3 as %s although opened: %v", form, err)
+	for form, encode := range forms {
+		if err := fleet.CheckOriginAddr(encode([4]byte{10, 1, 2, 3}), ten, nil); err != nil {
+			t.Errorf("allowlisted 10.1.2.3 as %s was rejected: %v", form, err)
 		}
 	}
 	err := fleet.CheckOriginAddr(netip.MustParseAddr("192.168.0.1"), ten, nil)
 	if err == nil || !strings.Contains(err.Error(), "--allow-origin 192.168.0.0/16") {
-		t.Errorf("the refusal does not say how to open the range: %v", err)
+		t.Errorf("got %v, want a hint on how to allow the range", err)
 	}
 }
 
-func TestOriginGuardRefusesTheEdgeItselfInEveryForm(t *testing.T) {
+func TestCheckOriginAddr_RejectsEdgeAddresses(t *testing.T) {
 	edgeAddrs := []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("2001:db8::7")}
 	open := []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}
-	for form, make := range forms {
-		if err := fleet.CheckOriginAddr(make([4]byte{198, 51, 100, 7}), open, edgeAddrs); err == nil || !strings.Contains(err.Error(), "edge itself") {
+	for form, encode := range forms {
+		if err := fleet.CheckOriginAddr(encode([4]byte{198, 51, 100, 7}), open, edgeAddrs); err == nil || !strings.Contains(err.Error(), "edge itself") {
 			t.Errorf("%s: %v", form, err)
 		}
 	}
 	if err := fleet.CheckOriginAddr(edgeAddrs[1], nil, edgeAddrs); err == nil {
-		t.Error("own IPv6 address is allowed")
+		t.Error("the edge's IPv6 address was allowed")
 	}
 	if err := fleet.CheckOriginAddr(netip.MustParseAddr("198.51.100.8"), nil, edgeAddrs); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestOriginURLs(t *testing.T) {
+func TestOrigin_Parse(t *testing.T) {
 	for in, want := range map[string]string{
 		"http://203.0.113.10":            "203.0.113.10:80",
 		"https://203.0.113.10":           "203.0.113.10:443",
@@ -175,7 +175,7 @@ func host() fleet.Host {
 	return fleet.Host{Name: "api.example.com", Tenant: "acme", Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}}}}
 }
 
-func TestOriginsThatLeadBackToTheEdgeAreRefused(t *testing.T) {
+func TestHost_CheckOrigins(t *testing.T) {
 	for _, o := range []string{
 		"https://x1.edge.example.net", "https://x1.edge.example.net.", "https://EDGE.example.net", "https://api.example.com", "https://api.example.com.",
 		"https://198.51.100.7", "http://10.0.0.1", "not a url",
@@ -183,7 +183,7 @@ func TestOriginsThatLeadBackToTheEdgeAreRefused(t *testing.T) {
 		h := host()
 		h.Spec.Origins = append(h.Spec.Origins, fleet.Origin{URL: o})
 		if err := h.CheckOrigins("edge.example.net", nil, []netip.Addr{netip.MustParseAddr("198.51.100.7")}); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%s: %v", o, err)
+			t.Errorf("%s: got %v, want ErrInvalid", o, err)
 		}
 	}
 	if err := host().CheckOrigins("edge.example.net", nil, nil); err != nil {

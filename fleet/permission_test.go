@@ -11,8 +11,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// What each built-in role may do, written by hand: a change of a role is a change of this table.
-var roleTable = map[fleet.Permission]string{ // administrator, analyst, read_only, api_developer, deploy; small where not within a tenant
+// roleTable lists the expected permissions of the built-in roles. It is maintained by hand so that every change is
+// deliberate.
+// A administrator, N analyst, R read_only, P api_developer, D deploy. Lowercase means vendor scope only.
+var roleTable = map[fleet.Permission]string{
 	fleet.PermApprovalsDecide: "A",
 	fleet.PermAuditRead:       "A N R",
 	fleet.PermClusterOperate:  "a",
@@ -33,7 +35,7 @@ var roleTable = map[fleet.Permission]string{ // administrator, analyst, read_onl
 	fleet.PermUsersWrite:      "A",
 }
 
-func TestEachRoleGivesExactlyThesePermissions(t *testing.T) {
+func TestBuiltinPermissions(t *testing.T) {
 	letter := map[fleet.RoleName]string{
 		fleet.RoleAdministrator: "A", fleet.RoleAnalyst: "N", fleet.RoleReadOnly: "R", fleet.RoleAPIDeveloper: "P", fleet.RoleDeploy: "D",
 	}
@@ -43,36 +45,36 @@ func TestEachRoleGivesExactlyThesePermissions(t *testing.T) {
 	for _, role := range fleet.BuiltinRoles() {
 		got, ok := fleet.BuiltinPermissions(role)
 		if !ok {
-			t.Errorf("%s gives nothing", role)
+			t.Errorf("%s is not a built-in role", role)
 		}
 		vendor, tenant := fleet.PermissionSet{}, fleet.PermissionSet{}
-		for p, who := range roleTable {
-			if strings.Contains(strings.ToUpper(who), letter[role]) {
+		for p, roles := range roleTable {
+			if strings.Contains(strings.ToUpper(roles), letter[role]) {
 				vendor[p] = true
 			}
-			if strings.Contains(who, letter[role]) {
+			if strings.Contains(roles, letter[role]) {
 				tenant[p] = true
 			}
 		}
 		if diff := cmp.Diff(vendor.List(), got.InScope("").List()); diff != "" {
-			t.Errorf("%s of the vendor: %s", role, diff)
+			t.Errorf("%s in the vendor scope (-want +got):\n%s", role, diff)
 		}
 		if diff := cmp.Diff(tenant.List(), got.InScope("acme").List()); diff != "" {
-			t.Errorf("%s of a tenant: %s", role, diff)
+			t.Errorf("%s in a tenant scope (-want +got):\n%s", role, diff)
 		}
 		got[fleet.PermTenantsWrite] = true
 		if again, _ := fleet.BuiltinPermissions(role); len(again) != len(vendor) {
-			t.Errorf("%s can be changed by who reads it", role)
+			t.Errorf("modifying the returned set changed role %s", role)
 		}
 	}
 	if got, ok := fleet.BuiltinPermissions("root"); ok || len(got) > 0 {
-		t.Errorf("an unknown role gives %v", got)
+		t.Errorf("unknown role: got %v, want no permissions", got)
 	}
 }
 
-func TestPermissionsAreListedByName(t *testing.T) {
+func TestPermissions(t *testing.T) {
 	if ps := fleet.Permissions(); !slices.IsSorted(ps) || len(slices.Compact(ps)) != len(roleTable) {
-		t.Errorf("got %v", ps)
+		t.Errorf("got %v, want a sorted list without duplicates", ps)
 	}
 	for _, p := range fleet.Permissions() {
 		if err := p.Validate(); err != nil {
@@ -81,15 +83,15 @@ func TestPermissionsAreListedByName(t *testing.T) {
 	}
 	for _, p := range []fleet.Permission{"", "*", "hosts:*", "Hosts:read", fleet.PermSelf, fleet.PermNode, fleet.PermMember, fleet.PermPublic} {
 		if err := p.Validate(); !errors.Is(err, fleet.ErrInvalid) {
-			t.Errorf("%q can be given: %v", p, err)
+			t.Errorf("%q: got %v, want ErrInvalid", p, err)
 		}
 	}
 }
 
-func TestSetsOfPermissions(t *testing.T) {
+func TestPermissionSet(t *testing.T) {
 	var none fleet.PermissionSet
 	if none.Has(fleet.PermHostsRead) || !none.Has(fleet.PermSelf) || none.Has("") {
-		t.Error("the empty set allows more than oneself")
+		t.Error("the empty set must contain only PermSelf")
 	}
 	a := fleet.NewPermissionSet(fleet.PermHostsRead, fleet.PermRulesRead)
 	b := fleet.NewPermissionSet(fleet.PermRulesRead, fleet.PermAuditRead)

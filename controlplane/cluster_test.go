@@ -289,7 +289,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 			t.Errorf("stale read: %v", err)
 		}
 		aged := url.Values{"consistency": {"stale"}, "max_age": {"1ms"}}
-		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "heard from the leader") {
+		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "last had contact with the leader") {
 			t.Errorf("stale read with a short max_age: %v", err)
 		}
 		aged.Set("max_age", "1h")

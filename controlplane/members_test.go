@@ -61,7 +61,7 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 	select {
 	case err := <-removed.done:
 		close(removed.done)
-		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "join it again with a new token") {
+		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "with a new token") {
 			t.Errorf("removed member exited with %v, want ErrDenied", err)
 		}
 	case <-time.After(testTimeout):

@@ -91,8 +91,11 @@ type AggregatePage struct {
 
 // aggregateCursor is the position of the next page. It pins the end of the time range, so that pages are consistent.
 type aggregateCursor struct {
-	Offset int    `json:"o"`
-	Until  int64  `json:"u"`
+	// Offset is the number of groups already returned.
+	Offset int `json:"o"`
+	// Until is the end of the time range in Unix nanoseconds.
+	Until int64 `json:"u"`
+	// Digest is the digest of the query.
 	Digest string `json:"q"`
 }
 

@@ -204,7 +204,9 @@ type AttackPage struct {
 
 // attackCursor is the position of the last attack on a page.
 type attackCursor struct {
-	Last  int64  `json:"l"`
+	// Last is the time of the attack's last hit in Unix nanoseconds.
+	Last int64 `json:"l"`
+	// Group is the attack's group key.
 	Group string `json:"g"`
 }
 

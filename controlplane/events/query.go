@@ -52,9 +52,12 @@ type Page struct {
 
 // cursor is the position of the last event on a page.
 type cursor struct {
-	Time      int64         `json:"t"`
-	ID        fleet.EventID `json:"i"`
-	Ascending bool          `json:"a,omitempty"`
+	// Time is the event time in Unix nanoseconds.
+	Time int64 `json:"t"`
+	// ID is the event ID.
+	ID fleet.EventID `json:"i"`
+	// Ascending reports whether the query is in ascending order.
+	Ascending bool `json:"a,omitempty"`
 }
 
 func (q Query) validate() (Query, cursor, error) {

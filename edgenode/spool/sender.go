@@ -162,7 +162,7 @@ func (s *Spool) publish(ctx context.Context, p Publisher, it item) error {
 // message wraps an encoded event in the JSON of a fleet.EventMessage.
 func message(released uint64, event []byte) []byte {
 	b := make([]byte, 0, len(event)+48)
-	b = append(b, `{"released":`...)
+	b = append(b, `{"watermark":`...)
 	b = strconv.AppendUint(b, released, 10)
 	b = append(b, `,"event":`...)
 	b = append(b, event...)

@@ -203,7 +203,7 @@ func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays harnes
 	}
 	committed := time.Now()
 	return delays, harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
-		s, err := client.Get[client.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"brief": {"true"}})
+		s, err := client.Get[client.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"summary": {"true"}})
 		if err != nil {
 			return err
 		}

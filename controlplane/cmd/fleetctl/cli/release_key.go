@@ -30,7 +30,7 @@ func (a *app) releaseKeyNew() *cobra.Command {
 		Use: "new FILE", Short: "Generate a signing key", Args: exactArgs("FILE"),
 		Long: "Generate a release signing key. The private key is written to FILE (mode 0600) and should be kept\n" +
 			"offline. The public key is printed for use with 'init' and 'rotate'.",
-		Example: "  fleetctl release key new anna.key",
+		Example: "  fleetctl release key new signer1.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.generateSigningKey(args[0]) },
 	}
 }
@@ -113,7 +113,7 @@ func (a *app) releaseKeyInit() *cobra.Command {
 		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"),
 		Long: "Create a release list in a new file and set its signers. It is the nodes' root of trust: install them\n" +
 			"with the output of 'fleetctl release key root'. The file has no secrets and belongs in version control.",
-		Example: "  fleetctl release key init releases.json --signer $ANNA --signer $BELA --signer $CARLA --threshold 2 --online $ONLINE",
+		Example: "  fleetctl release key init releases.json --signer $KEY1 --signer $KEY2 --signer $KEY3 --threshold 2 --online $ONLINE",
 	}
 	f.register(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -148,7 +148,7 @@ func (a *app) releaseKeyRotate() *cobra.Command {
 			"without flags the current signers are extended by a year.\n\n" +
 			"The change needs a threshold of both the old and the new signers. After 'fleetctl release publish',\n" +
 			"nodes no longer trust the removed keys.",
-		Example: "  fleetctl release key rotate releases.json --signer $ANNA --signer $CARLA --signer $DORA\n  fleetctl release key rotate releases.json --online $ONLINE",
+		Example: "  fleetctl release key rotate releases.json --signer $KEY1 --signer $KEY3 --signer $KEY4\n  fleetctl release key rotate releases.json --online $ONLINE",
 	}
 	f.register(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -171,7 +171,7 @@ func (a *app) releaseKeySign() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sign FILE", Short: "Sign a release list", Args: exactArgs("FILE"),
 		Long:    "Sign a release list and its signer roles. Review it first with 'fleetctl release key show'.",
-		Example: "  fleetctl release key sign releases.json --key anna.key",
+		Example: "  fleetctl release key sign releases.json --key signer1.key",
 	}
 	keyFile := cmd.Flags().String("key", "", "file with your private key")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -265,7 +265,7 @@ func (a *app) rulesetKey() *cobra.Command {
 		Long: "Generate a signing key for managed rules releases. The private key is written to FILE and should be\n" +
 			"kept offline. Add the printed public key to release_keys in the node configuration. Set\n" +
 			"release_threshold: 2 there to require two signatures.",
-		Example: "  fleetctl ruleset key release-anna.key",
+		Example: "  fleetctl ruleset key signer1.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.generateSigningKey(args[0]) },
 	}
 }
@@ -300,7 +300,7 @@ func (a *app) rulesetSign() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sign FILE", Short: "Sign a managed rules release", Args: exactArgs("FILE"),
 		Long:    "Add a signature to a release file from 'edgenode ruleset build'. This command works offline.",
-		Example: "  fleetctl ruleset sign ruleset-1.4.0.json --key release-anna.key",
+		Example: "  fleetctl ruleset sign ruleset-1.4.0.json --key signer1.key",
 	}
 	keyFile := cmd.Flags().String("key", "", "file with your private key")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

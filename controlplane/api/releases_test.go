@@ -141,7 +141,7 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&next)
 	fresh := repository(t, next, "2.0.0")
 	op.call("POST", "/v1/releases", fresh).want(409)
-	op.call("POST", "/v1/releases?anew=true", fresh).want(200)
+	op.call("POST", "/v1/releases?reset=true", fresh).want(200)
 	var keys client.Page[client.ReleaseKey]
 	op.call("GET", "/v1/release-keys", nil).want(200).into(&keys)
 	for _, k := range keys.Items {

@@ -53,7 +53,7 @@ func (h *testNode) assign(version string) {
 }
 
 func binaries(version string) (p fleet.Binaries, text string) {
-	text = "program of " + version
+	text = "binary of " + version
 	return fleet.Binaries{Worker: fleet.Content{Digest: fleet.DigestOf([]byte(text)), Size: int64(len(text))}}, text
 }
 
@@ -194,7 +194,7 @@ func TestBinary_RejectsCorruptFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(path, []byte("program of 1.0.1"), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte("binary of 1.0.1"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if path, err := h.disk.Binary("1.0.0", releases.Worker); err == nil {

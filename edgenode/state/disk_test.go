@@ -100,7 +100,7 @@ func corruptBlobs(t *testing.T, dir string, texts ...string) int {
 		}
 		if hit {
 			n++
-			if err := os.WriteFile(f, []byte("damaged"), 0o600); err != nil {
+			if err := os.WriteFile(f, []byte("corrupt"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -151,7 +151,7 @@ func TestManaged_RejectsUntrustedRelease(t *testing.T) {
 	good, stranger := v.release("1.0.0", "xyzzy", v.keys[0]), newVendor(t)
 	stranger.keys[0] = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	withdrawn := v.release("1.1.0", "plugh", v.keys[0])
-	corrupt := v.release("1.2.0", "damaged", v.keys[0])
+	corrupt := v.release("1.2.0", "corrupt", v.keys[0])
 	v.blobs[digest(t, corrupt)] = []byte("other rules")
 	changed := *v.release("1.3.0", "changed", v.keys[0])
 	changed.Statement = []byte(strings.Replace(string(changed.Statement), "1.3.0", "1.4.0", 1))

@@ -369,7 +369,7 @@ func TestApply_StaleGeneration(t *testing.T) {
 		t.Error(diff)
 	}
 	conflict := c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "evil.example.com"))))
-	if len(conflict) != 1 || !strings.Contains(conflict[0].Reason, "two heads") {
+	if len(conflict) != 1 || !strings.Contains(conflict[0].Reason, "two manifests") {
 		t.Errorf("the same generation with another root: %+v", conflict)
 	}
 }

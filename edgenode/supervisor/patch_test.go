@@ -33,7 +33,7 @@ func TestPatch_RequiresSignedPlan(t *testing.T) {
 	patch := func(plan string) error {
 		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: h.cfg, Telemetry: observability.Discard()}, plan)
 	}
-	if err := patch("july"); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "people never signed it") {
+	if err := patch("july"); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "never signed") {
 		t.Errorf("unsigned plan: %v", err)
 	}
 	p.publisher.Plan(fleet.PatchPlan{Name: "july", Description: "a test", OS: "none 1", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "1"}}})
@@ -76,7 +76,7 @@ func TestPatch_AppliesAssignedPlan(t *testing.T) {
 
 	there, missing := plan("there", "1.0"), plan("missing", "1.1")
 	assign("nobodys", there, fleet.StepStage)
-	if r := m.waitState(fleet.SupervisorRejected); !strings.Contains(r.Reason, "people never signed it") {
+	if r := m.waitState(fleet.SupervisorRejected); !strings.Contains(r.Reason, "never signed") {
 		t.Errorf("unsigned plan: %+v", r)
 	}
 	assign("there", missing, fleet.StepStage)

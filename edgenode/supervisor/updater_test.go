@@ -381,12 +381,12 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 			a.Release, a.Digest, l.Contents[fleet.DigestOf(b)] = "1.1.2", next, bytes.ReplaceAll(b, []byte("1.1.2"), []byte("6.6.6"))
 			return nil
 		}},
-		{"rollback", "does not follow", func(releasetest.Compromise) map[string][]byte { return old.Files(old.Online) }},
-		{"re-signed rollback", "does not follow", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 10) }},
-		{"unsigned release", "too few of the keys", func(l releasetest.Compromise) map[string][]byte {
+		{"rollback", "inconsistent with the trusted metadata", func(releasetest.Compromise) map[string][]byte { return old.Files(old.Online) }},
+		{"re-signed rollback", "inconsistent with the trusted metadata", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 10) }},
+		{"unsigned release", "too few authorized signatures", func(l releasetest.Compromise) map[string][]byte {
 			return signed(withUnsignedRelease(t, l.Repository, &a), 10)
 		}},
-		{"mix and match", "it is not the file", func(l releasetest.Compromise) map[string][]byte {
+		{"mix and match", "hash does not match the signed metadata", func(l releasetest.Compromise) map[string][]byte {
 			files := signed(withUnsignedRelease(t, l.Repository, new(fleet.Assignment)), 10)
 			for name := range files {
 				if strings.HasSuffix(name, ".targets.json") {

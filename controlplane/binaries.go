@@ -9,14 +9,14 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
-	"github.com/edgefleet/edgefleet/controlplane/leader/releases"
+	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
 // releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
-func (m *member) releaseLoop() *releases.ReleaseLoop {
-	return &releases.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
+func (m *member) releaseLoop() *rollouts.ReleaseLoop {
+	return &rollouts.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
 		online, err := m.keys.ReleaseKeys(m.state.Read().EntriesBelow(keys.ReleaseKeyPrefix))
 		if err != nil {
 			return updates.OnlineMetadata{}, err

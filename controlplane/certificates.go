@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
-	"github.com/edgefleet/edgefleet/controlplane/leader/revocations"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
@@ -31,7 +30,7 @@ func (m *member) openHosts(ctx context.Context) error {
 		return err
 	}
 	if len(cas) > 0 {
-		m.revocations = &revocations.RevocationLoop{State: m.state, Proposer: m.raft, Revoker: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
+		m.revocations = &hosts.RevocationLoop{State: m.state, Proposer: m.raft, Revoker: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
 	}
 	m.hosts, err = hosts.New(hosts.Options{
 		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, CAs: cas, Challenges: challenges,
@@ -41,17 +40,17 @@ func (m *member) openHosts(ctx context.Context) error {
 }
 
 // revokers returns a lookup from ACME directory to the CA that revokes its certificates. It defaults to the first CA.
-func revokers(cas []hosts.CA) func(string) revocations.Revoker {
-	var first revocations.Revoker
-	known := map[string]revocations.Revoker{}
+func revokers(cas []hosts.CA) func(string) hosts.Revoker {
+	var first hosts.Revoker
+	known := map[string]hosts.Revoker{}
 	for _, a := range cas {
-		if r, ok := a.Issuer.(revocations.Revoker); ok {
+		if r, ok := a.Issuer.(hosts.Revoker); ok {
 			if known[a.Directory] = r; first == nil {
 				first = r
 			}
 		}
 	}
-	return func(directory string) revocations.Revoker {
+	return func(directory string) hosts.Revoker {
 		if r, ok := known[directory]; ok {
 			return r
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/dns/check"
 	"github.com/edgefleet/edgefleet/controlplane/events"
-	"github.com/edgefleet/edgefleet/controlplane/leader/canary"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
+	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -128,7 +128,7 @@ func (m *member) startNodeService(ctx context.Context) error {
 	}
 	m.components.Start(ctx, "library", func(ctx context.Context) error { return m.library.Run(ctx, m.logDeriveError) })
 	m.rollouts.Sign, m.rollouts.Publish = m.keys.SignAssignment, m.bus.Publish
-	m.canary = canary.NewCanaryLoop(canary.CanaryOptions{State: m.state, Proposer: m.raft, Library: m.library, RequestReport: m.requestReport, Telemetry: m.tel, Now: utcNow})
+	m.canary = rollouts.NewCanaryLoop(rollouts.CanaryOptions{State: m.state, Proposer: m.raft, Library: m.library, RequestReport: m.requestReport, Telemetry: m.tel, Now: utcNow})
 	m.components.Start(ctx, "bus answers", func(ctx context.Context) error { return m.bus.Serve(ctx, m.library, m.handleReport) })
 	return nil
 }

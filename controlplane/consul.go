@@ -16,7 +16,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 
 	"github.com/edgefleet/edgefleet/controlplane/discovery"
-	"github.com/edgefleet/edgefleet/controlplane/leader/origins"
+	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -258,12 +258,12 @@ func splitPort(addr string) (host string, port int) {
 }
 
 // originLoop returns the leader loop that resolves Consul service origins.
-func (m *member) originLoop() *origins.OriginLoop {
-	o := origins.OriginOptions{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
+func (m *member) originLoop() *hosts.OriginLoop {
+	o := hosts.OriginOptions{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
 	if m.consul.Consul != nil {
 		o.Watcher = m.consul.Consul
 	}
-	return origins.NewOriginLoop(o)
+	return hosts.NewOriginLoop(o)
 }
 
 // originStates counts service origins by condition state.

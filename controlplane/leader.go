@@ -5,11 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/leader/deletions"
-	"github.com/edgefleet/edgefleet/controlplane/leader/epochs"
+	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/leader/idempotency"
+	"github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
-	"github.com/edgefleet/edgefleet/controlplane/leader/reseal"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -25,9 +24,9 @@ func (m *member) runLeaderLoops(ctx context.Context) error {
 		loops = append(loops, m.supervise("autopilot", m.autopilot), m.supervise("removals", m.completeRemovals), m.supervise("drills", m.drillLoop), m.supervise("zone", m.zoneLoop().Run), m.supervise("triggers", m.triggerLoop().Run))
 		if m.library != nil {
 			h := &manifests.Loop{State: m.state, Library: m.library, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
-			r := &reseal.ReencryptLoop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			e := &epochs.EpochLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			d := &deletions.DeletionLoop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+			r := &keys.ReencryptLoop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+			e := &keys.EpochLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+			d := &hosts.DeletionLoop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
 			loops = append(loops, m.supervise("integrations", m.integrations.Run), m.supervise("incidents", m.incidents.Run))
 			loops = append(loops, m.supervise("manifests", h.Run), m.supervise("reseal", r.Run), m.supervise("epochs", e.Run), m.supervise("deletions", d.Run), m.supervise("canary", m.canary.Run), m.supervise("releases", m.releaseLoop().Run), m.supervise("rollouts", m.rollouts.Run))
 		}

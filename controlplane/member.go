@@ -30,12 +30,9 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
-	"github.com/edgefleet/edgefleet/controlplane/leader/canary"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
-	"github.com/edgefleet/edgefleet/controlplane/leader/incidents"
 	"github.com/edgefleet/edgefleet/controlplane/leader/integrations"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
-	"github.com/edgefleet/edgefleet/controlplane/leader/revocations"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
@@ -86,15 +83,15 @@ type member struct {
 	resolver *check.Resolver
 	nodes    *nodes.Loop
 	// canary is nil without the KEK.
-	canary *canary.CanaryLoop
+	canary *rollouts.CanaryLoop
 	consul *consulIntegration
 	// hosts is nil without the KEK.
 	hosts *hosts.Loop
 	// revocations is nil unless a CA is configured.
-	revocations *revocations.RevocationLoop
+	revocations *hosts.RevocationLoop
 	// integrations is nil without the KEK.
 	integrations *integrations.Loop
-	incidents    *incidents.IncidentLoop
+	incidents    *integrations.IncidentLoop
 	forward      *http.Transport
 	// forwardBlocking is the forwarding transport for blocking reads.
 	forwardBlocking *http.Transport
@@ -201,7 +198,7 @@ func (m *member) start(ctx context.Context) error {
 	if m.keys != nil {
 		m.integrations = integrations.New(integrations.Options{State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send, Telemetry: m.tel, Now: utcNow})
 	}
-	m.incidents = incidents.NewIncidentLoop(incidents.IncidentOptions{State: m.state, VendorTenant: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
+	m.incidents = integrations.NewIncidentLoop(integrations.IncidentOptions{State: m.state, VendorTenant: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
 	m.components.Start(ctx, "dns", m.dns.Run)
 	m.startAPI(ctx, apiLn)
 	m.startRegistration(ctx)

@@ -7,14 +7,14 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 
-	"github.com/edgefleet/edgefleet/controlplane/leader/sets"
+	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
 // zoneLoop returns the leader loop that maintains the DNS record sets.
-func (m *member) zoneLoop() *sets.RecordSetLoop {
-	return &sets.RecordSetLoop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
+func (m *member) zoneLoop() *nodes.RecordSetLoop {
+	return &nodes.RecordSetLoop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
 }
 
 func (m *member) frozenSets() []observability.Sample {

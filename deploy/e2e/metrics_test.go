@@ -21,7 +21,7 @@ import (
 var untriggeredMetrics = map[string]string{
 	"edgefleet_waf_errors_total":           "edgenode/waf, a panic during inspection",
 	"edgefleet_proxy_denied_total":         "edgenode/proxy, lists and rate limits",
-	"edgefleet_tenant_rollout_steps_total": "controlplane/leader/canary; also covered by the demo",
+	"edgefleet_tenant_rollout_steps_total": "controlplane/leader/rollouts; also covered by the demo",
 	"edgefleet_waf_rule_panics_total":      "edgenode/waf, a panic of a tenant's rule",
 }
 

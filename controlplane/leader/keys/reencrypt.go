@@ -1,8 +1,8 @@
-// Package reseal implements the leader loop that re-encrypts secrets after a rotation of the key-encryption key (KEK),
+// Package keys implements the leader loop that re-encrypts secrets after a rotation of the key-encryption key (KEK),
 // so that the old KEK can be removed.
 //
 // A secret that the leader cannot decrypt is logged and skipped. A new leader resumes with the secrets that remain.
-package reseal
+package keys
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package revocations_test
+package hosts_test
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/leader/revocations"
+	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -98,7 +98,7 @@ func (w *revocationFixture) observe(generation uint64) {
 func (w *revocationFixture) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan struct{})
-	loop := &revocations.RevocationLoop{State: w.state, Proposer: w, Revoker: func(string) revocations.Revoker { return w }, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() }}
+	loop := &hosts.RevocationLoop{State: w.state, Proposer: w, Revoker: func(string) hosts.Revoker { return w }, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() }}
 	go func() { defer close(done); _ = loop.Run(ctx) }()
 	return func() { cancel(); <-done }
 }

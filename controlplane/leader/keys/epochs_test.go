@@ -1,4 +1,4 @@
-package epochs_test
+package keys_test
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
-	"github.com/edgefleet/edgefleet/controlplane/leader/epochs"
+	leaderkeys "github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -138,7 +138,7 @@ func (c *epochCluster) issue(h fleet.HostName, i int) {
 // lead runs the leader loops until stop is called.
 func (c *epochCluster) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
-	e := &epochs.EpochLoop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
+	e := &leaderkeys.EpochLoop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
 	h := &manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}
 	var wg sync.WaitGroup
 	for _, run := range []func(context.Context) error{e.Run, h.Run} {

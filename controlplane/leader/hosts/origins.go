@@ -1,10 +1,10 @@
-// Package origins implements the leader loop that resolves origins that are Consul services and commits their
+// Package hosts implements the leader loop that resolves origins that are Consul services and commits their
 // instances. Nodes see only the resulting addresses.
 //
 // Consul determines which instances are healthy, and the loop filters out those that a host may not use. If Consul is
 // unavailable or has no healthy instance, the last known good instances are kept, because an empty result is more
 // likely a mistake than a service without servers.
-package origins
+package hosts
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package deletions_test
+package hosts_test
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
-	"github.com/edgefleet/edgefleet/controlplane/leader/deletions"
+	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -120,7 +120,7 @@ func newDeletionCluster(t *testing.T) *deletionCluster {
 
 // deletionLoop and manifestLoop return the Run functions of the leader loops.
 func (c *deletionCluster) deletionLoop() func(context.Context) error {
-	return (&deletions.DeletionLoop{State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now}).Run
+	return (&hosts.DeletionLoop{State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now}).Run
 }
 
 func (c *deletionCluster) manifestLoop() func(context.Context) error {
@@ -262,7 +262,7 @@ func TestDeletion_IgnoresDownNodes(t *testing.T) {
 func TestDeletion_Timeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := withRetiredHost(t)
-		time.Sleep(deletions.DeletionTimeout - time.Minute)
+		time.Sleep(hosts.DeletionTimeout - time.Minute)
 		if !c.isDeleting() {
 			t.Fatal("host was deleted before the timeout")
 		}

@@ -1,4 +1,4 @@
-package origins_test
+package hosts_test
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/leader/origins"
+	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -128,9 +128,9 @@ func (c *originCluster) respond(err error, addrs ...string) {
 }
 
 // lead runs the loop until stop is called.
-func (c *originCluster) lead(w origins.ServiceWatcher) (stop func()) {
+func (c *originCluster) lead(w hosts.ServiceWatcher) (stop func()) {
 	c.t.Helper()
-	l := origins.NewOriginLoop(origins.OriginOptions{State: c.state, Proposer: c, Watcher: w, Now: time.Now, Degraded: func(err error) {
+	l := hosts.NewOriginLoop(hosts.OriginOptions{State: c.state, Proposer: c, Watcher: w, Now: time.Now, Degraded: func(err error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.degraded = err

@@ -1,4 +1,4 @@
-package incidents_test
+package integrations_test
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/leader/incidents"
+	"github.com/edgefleet/edgefleet/controlplane/leader/integrations"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -44,7 +44,7 @@ func (p *noticeRecorder) wantNotices(t *testing.T, want ...string) {
 func TestIncidentLoop_NotifiesOncePerUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, p := state.New(), &noticeRecorder{}
-		l := incidents.NewIncidentLoop(incidents.IncidentOptions{State: s, VendorTenant: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now})
+		l := integrations.NewIncidentLoop(integrations.IncidentOptions{State: s, VendorTenant: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now})
 		lead := func() (stop func()) {
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)

@@ -1,10 +1,10 @@
-// Package canary implements the leader loop that tests tenant changes on one node of a group before it promotes them to
+// Package rollouts implements the leader loop that tests tenant changes on one node of a group before it promotes them to
 // all nodes.
 //
 // Package rollout makes the decisions, and the progress is stored in the state. The loop collects evidence from the
 // canary in memory, so a new leader restarts the bake. The manifest loop derives from the state which content each node
 // runs.
-package canary
+package rollouts
 
 import (
 	"context"

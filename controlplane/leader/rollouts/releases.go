@@ -1,9 +1,9 @@
-// Package releases implements the leader loop that maintains the published binary releases. It re-signs the online TUF
+// Package rollouts implements the leader loop that maintains the published binary releases. It re-signs the online TUF
 // metadata before it expires and records which releases are stored on a majority of the members.
 //
 // If the loop does not run, nodes stop accepting new releases when the metadata expires, but they continue to serve
 // traffic.
-package releases
+package rollouts
 
 import (
 	"context"

@@ -1,10 +1,10 @@
-// Package epochs implements the leader loop that rotates the keys of node groups. It starts a new epoch after
+// Package keys implements the leader loop that rotates the keys of node groups. It starts a new epoch after
 // fleet.EpochLifetime, and immediately after a node of the group is revoked, because that node knows the current key.
 //
 // Group keys are derived by package keys, so a rotation is a single command regardless of the number of certificates.
 // While the loop cannot run, nodes keep their current keys. It decides only from the replicated state, so a new leader
 // neither misses nor repeats a rotation.
-package epochs
+package keys
 
 import (
 	"context"

@@ -1,10 +1,10 @@
-// Package incidents implements the leader loop that sends incident notices to the integrations of the affected tenants
+// Package integrations implements the leader loop that sends incident notices to the integrations of the affected tenants
 // and of the vendor's tenant.
 //
 // Package integrations delivers the notices. The loop stores nothing. A new leader resends recent notices with the same
 // IDs, so receivers can deduplicate them. Every member also exports the number of unacknowledged incidents for
 // alerting.
-package incidents
+package integrations
 
 import (
 	"context"

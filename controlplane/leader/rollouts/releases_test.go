@@ -1,4 +1,4 @@
-package releases_test
+package rollouts_test
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/leader/releases"
+	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
@@ -60,7 +60,7 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		}
 		var stored, signingFails atomic.Bool
 		var unreachable atomic.Int64
-		l := &releases.ReleaseLoop{
+		l := &rollouts.ReleaseLoop{
 			State: s.Store, Proposer: s, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 			// one or two of three voters are unreachable
 			Inventory: func(context.Context) (has []func(fleet.Digest) bool, voters int) {

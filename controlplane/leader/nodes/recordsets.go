@@ -1,9 +1,9 @@
-// Package sets implements the leader loop that decides which nodes are in DNS. It maintains one record set per group
+// Package nodes implements the leader loop that decides which nodes are in DNS. It maintains one record set per group
 // and per combination of regions to which hosts are restricted.
 //
 // dns.Advance computes each record set. The result is stored together with the bake deadlines of recovering nodes, so a
 // new leader resumes from it. Without quorum, members keep serving the last committed record sets.
-package sets
+package nodes
 
 import (
 	"context"

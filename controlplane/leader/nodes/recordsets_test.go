@@ -1,4 +1,4 @@
-package sets_test
+package nodes_test
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/leader/sets"
+	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -110,7 +110,7 @@ func newRecordSetCluster(t *testing.T) (*recordSetCluster, func() func()) {
 	return c, func() func() {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
-		l := &sets.RecordSetLoop{State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
+		l := &nodes.RecordSetLoop{State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
 		go func() { done <- l.Run(ctx) }()
 		return func() {
 			cancel()

@@ -1,10 +1,10 @@
-// Package revocations implements the leader loop that revokes certificates at their CA. It handles requested
+// Package hosts implements the leader loop that revokes certificates at their CA. It handles requested
 // revocations and certificates whose key was on a stolen node, normally once the replacement is being served.
 //
 // The state machine queues a revocation together with the replacement certificate. Attempts are stored too, so a new
 // leader resumes them, and revoking twice is harmless. Failed attempts are retried until the certificate expires, and
 // then the record is deleted.
-package revocations
+package hosts
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package reseal_test
+package keys_test
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/leader/reseal"
+	"github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -167,7 +167,7 @@ func (c *reencryptCluster) pending() int {
 func (c *reencryptCluster) run() (end func() error) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
-	l := &reseal.ReencryptLoop{State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now}
+	l := &keys.ReencryptLoop{State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now}
 	go func() { done <- l.Run(ctx) }()
 	return func() error {
 		cancel()

@@ -1,4 +1,4 @@
-package canary_test
+package rollouts_test
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/leader/canary"
+	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
@@ -27,7 +27,7 @@ type canaryCluster struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
-	loop    *canary.CanaryLoop
+	loop    *rollouts.CanaryLoop
 
 	mu    sync.Mutex
 	index uint64
@@ -112,7 +112,7 @@ func (c *canaryCluster) requestReport(n fleet.NodeID) {
 }
 
 func (c *canaryCluster) run() (stop func() error) {
-	c.loop = canary.NewCanaryLoop(canary.CanaryOptions{State: c.state, Proposer: c, Library: c, RequestReport: c.requestReport, Telemetry: observability.Discard(), Now: time.Now})
+	c.loop = rollouts.NewCanaryLoop(rollouts.CanaryOptions{State: c.state, Proposer: c, Library: c, RequestReport: c.requestReport, Telemetry: observability.Discard(), Now: time.Now})
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.loop.Run(ctx) }()

@@ -1,10 +1,10 @@
-// Package deletions implements the leader loop that completes the deletion of hosts. A retired host keeps its name
+// Package hosts implements the leader loop that completes the deletion of hosts. A retired host keeps its name
 // until every live node of its group has acknowledged bundles without it, so that no node serves one name for two
 // tenants. A node that stops applying bundles delays this by at most DeletionTimeout.
 //
 // HostRetire has already deleted the host's certificate, keys, orders and challenges. While the loop cannot run, for
 // lack of quorum or of the key needed to derive bundles, hosts stay in the deleting phase.
-package deletions
+package hosts
 
 import (
 	"context"

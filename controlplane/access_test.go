@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -14,14 +15,14 @@ import (
 func newUser(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *client.Client {
 	t.Helper()
 	op := c.client()
-	if _, err := client.Post[fleet.User](t.Context(), op, "/v1/users", client.UserCreate{ID: name, Roles: roles}); err != nil {
+	if _, err := client.Post[fleet.User](t.Context(), op, "/v1/users", apiv1.UserCreate{ID: name, Roles: roles}); err != nil {
 		t.Fatal(err)
 	}
-	first, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tokens", client.TokenCreate{User: name})
+	first, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tokens", apiv1.TokenCreate{User: name})
 	if err != nil {
 		t.Fatal(err)
 	}
-	personal, err := client.Post[client.TokenCreated](t.Context(), c.client(first.Secret), "/v1/whoami/rotate", client.TokenRotate{})
+	personal, err := client.Post[apiv1.TokenCreated](t.Context(), c.client(first.Secret), "/v1/whoami/rotate", apiv1.TokenRotate{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,16 +33,16 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	op := c.client()
-	who, err := client.Get[client.Whoami](t.Context(), op, "/v1/whoami", nil)
+	who, err := client.Get[apiv1.Whoami](t.Context(), op, "/v1/whoami", nil)
 	if err != nil || who.Token.Owner != fleet.OwnerUser || len(who.Permissions) != len(fleet.Permissions()) {
 		t.Errorf("whoami with the first operator token = %+v, %v", who, err)
 	}
 	for range 3 { // repeat to rule out lucky timing; more rounds would hit the authentication failure limit
-		created, err := client.Post[fleet.User](t.Context(), op, "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
+		created, err := client.Post[fleet.User](t.Context(), op, "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		tok, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tokens", client.TokenCreate{User: "alice"})
+		tok, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tokens", apiv1.TokenCreate{User: "alice"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,7 +53,7 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 				return clients[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}}, nil, nil) == nil
 			})
 		}
-		var disabled client.UserRevoked
+		var disabled apiv1.UserRevoked
 		if err := op.Do(t.Context(), http.MethodPost, "/v1/users/alice/disable", nil, nil, &disabled); err != nil {
 			t.Fatal(err)
 		}
@@ -75,7 +76,7 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		lead := c.leader()
 		stopped := c.members[(lead+1)%3]
 		stopped.stop(t)
-		var disabled client.UserRevoked
+		var disabled apiv1.UserRevoked
 		if err := c.at(lead).Do(t.Context(), http.MethodPost, "/v1/users/bob/disable", nil, nil, &disabled); err != nil {
 			t.Fatal(err)
 		}
@@ -89,11 +90,11 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		stopped := c.members[(lead+1)%3].config.Member
 		carol := newUser(t, c, "carol", fleet.RoleAdministrator)
 		on := true
-		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, client.AccessUpdate{TwoPersonApproval: &on}, nil, client.IfMatchAny()); err != nil {
+		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, apiv1.AccessUpdate{TwoPersonApproval: &on}, nil, client.IfMatchAny()); err != nil {
 			t.Fatal(err)
 		}
 		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(stopped), nil, nil, nil)
-		var pending *client.PendingApprovalError
+		var pending *apiv1.PendingApprovalError
 		if !errors.As(err, &pending) || !errors.Is(err, fleet.ErrDenied) {
 			t.Fatalf("removal without approval = %v, want a pending approval", err)
 		}

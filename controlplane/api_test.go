@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -31,7 +32,7 @@ type testNode struct {
 func (c *cluster) enroll(id fleet.NodeID, address string, member int) testNode {
 	c.t.Helper()
 	t := c.t
-	tok, err := client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
+	tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	check(t, err)
 	key, err := mtls.NewKey()
 	check(t, err)
@@ -114,7 +115,7 @@ func TestAPI_TailsEvents(t *testing.T) {
 	c := start(t, 1)
 	op := c.client()
 	tenant(t, op, "red")
-	created, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", client.TokenCreate{})
+	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
 	check(t, err)
 	m := c.enroll("n1", "192.0.2.1", 0)
 	events := make(chan fleet.Event, 16)
@@ -178,10 +179,10 @@ func TestAPI_DeleteUnresolvableHostRequiresForce(t *testing.T) {
 	c := start(t, 1)
 	op := c.client()
 	tenant(t, op, "red")
-	created, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", client.TokenCreate{})
+	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
 	check(t, err)
 	red := c.client(created.Secret)
-	_, err = client.Post[client.HostView](t.Context(), red, "/v1/tenants/red/hosts", client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
+	_, err = client.Post[apiv1.HostView](t.Context(), red, "/v1/tenants/red/hosts", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
 	check(t, err)
 	force := url.Values{"force": {"true"}}
 	const path = "/v1/tenants/red/hosts/a.example.com"

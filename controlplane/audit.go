@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	leaderaudit "github.com/edgefleet/edgefleet/controlplane/leader/audit"
@@ -85,7 +86,7 @@ func (m *member) auditInventory(ctx context.Context, id fleet.MemberID) (map[fle
 		return nil, err
 	}
 	defer c.Close()
-	resp, err := client.Get[client.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
+	resp, err := client.Get[apiv1.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
 	for _, d := range resp.Digests {
 		stored[d] = true
 	}

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/audit"
@@ -36,7 +37,7 @@ func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 		t.Helper()
 		for i := from; i < to; i++ {
 			c.await("a write is accepted", func() bool {
-				_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", client.TenantCreate{ID: fleet.TenantID(fmt.Sprint("t", i))})
+				_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: fleet.TenantID(fmt.Sprint("t", i))})
 				return err == nil
 			})
 		}
@@ -55,7 +56,7 @@ func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 	awaitSegments(15, stopped)
 	c.await("the deleted segment is restored", func() bool { _, err := os.Stat(lost); return err == nil })
 	c.members = append(c.members[:stopped:stopped], c.members[stopped+1:]...)
-	newest, err := client.Get[client.Page[fleet.AuditEntry]](t.Context(), c.client(), "/v1/audit", url.Values{"newest": {"true"}, "limit": {"1"}})
+	newest, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), c.client(), "/v1/audit", url.Values{"newest": {"true"}, "limit": {"1"}})
 	if err != nil || len(newest.Items) != 1 {
 		t.Fatal(err)
 	}

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
@@ -155,11 +155,11 @@ func (m *member) allowMember(id fleet.Identity) error {
 const maxStatsBytes = 4 << 10
 
 // stats returns the Raft statistics of a member, using its API unless it is this member.
-func (m *member) stats(ctx context.Context, other fleet.Member) (client.RaftStats, error) {
+func (m *member) stats(ctx context.Context, other fleet.Member) (apiv1.RaftStats, error) {
 	if other.ID == m.config.Member {
 		return m.localStats(), nil
 	}
-	var s client.RaftStats
+	var s apiv1.RaftStats
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+other.API+"/v1/cluster/stats", http.NoBody)
 	if err != nil {
 		return s, fleet.Invalid("api", "invalid address of member %s: %v", other.ID, err)
@@ -178,9 +178,9 @@ func (m *member) stats(ctx context.Context, other fleet.Member) (client.RaftStat
 	return s, nil
 }
 
-func (m *member) localStats() client.RaftStats {
+func (m *member) localStats() apiv1.RaftStats {
 	s := m.node.Stats()
-	out := client.RaftStats{
+	out := apiv1.RaftStats{
 		Member: m.config.Member, State: s.State, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.LastIndex, Commit: s.Commit, Applied: s.Applied,
 		Sandbox: m.sandbox,
 	}

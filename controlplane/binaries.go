@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
@@ -74,7 +75,7 @@ func (m *member) releaseInventory(ctx context.Context, id fleet.MemberID) (func(
 		return nil, err
 	}
 	defer c.Close()
-	resp, err := client.Get[client.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
+	resp, err := client.Get[apiv1.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
 	return func(d fleet.Digest) bool { return slices.Contains(resp.Digests, d) }, err
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
@@ -17,7 +18,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	follower := (c.leader() + 1) % 3
-	key, err := client.Post[client.ReleaseKey](t.Context(), c.at(follower), "/v1/release-keys", nil)
+	key, err := client.Post[apiv1.ReleaseKey](t.Context(), c.at(follower), "/v1/release-keys", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +44,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 		t.Fatal(err)
 	}
 	available := func() bool {
-		p, err := client.Get[client.Page[client.NodeRelease]](t.Context(), c.client(), "/v1/releases", nil)
+		p, err := client.Get[apiv1.Page[apiv1.NodeRelease]](t.Context(), c.client(), "/v1/releases", nil)
 		return err == nil && len(p.Items) == 1 && p.Items[0].Available
 	}
 	if available() {
@@ -54,7 +55,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.await("the release is available", available)
-	checks, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 	if err != nil || !slices.ContainsFunc(checks.Items, func(c fleet.Check) bool {
 		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail, "expires at "+soon.UTC().Format(time.DateOnly))
 	}) {

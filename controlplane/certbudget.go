@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -17,12 +17,12 @@ import (
 const maxBudgetNames = 20
 
 // certBudget returns the rate limit usage for each configured CA.
-func (m *member) certBudget() client.CertBudget {
+func (m *member) certBudget() apiv1.CertBudget {
 	return budgetOf(m.state.Read(), utcNow(), m.config.ACME, m.config.ACMEFallback)
 }
 
-func budgetOf(v *state.View, now time.Time, cas ...ACME) client.CertBudget {
-	out := client.CertBudget{CAs: []client.CABudget{}}
+func budgetOf(v *state.View, now time.Time, cas ...ACME) apiv1.CertBudget {
+	out := apiv1.CertBudget{CAs: []apiv1.CABudget{}}
 	for _, a := range cas {
 		if a.Directory != "" {
 			out.CAs = append(out.CAs, caBudget(v, a.Directory, a.limits(), now))
@@ -36,9 +36,9 @@ func budgetOf(v *state.View, now time.Time, cas ...ACME) client.CertBudget {
 	return out
 }
 
-func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.CABudget {
+func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) apiv1.CABudget {
 	a := v.CA(directory)
-	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
+	out := apiv1.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
 	case a.IsUnavailable():
 		out.State, out.Since, out.Until, out.Problem = "unavailable", a.Since, a.RetryAfter, a.Problem
@@ -52,11 +52,11 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 	out.Domains = domainBudgets(v, directory, limits.Certificates, now)
 	for _, o := range v.Orders() {
 		if failed := o.RecentFailures(now); len(failed) > 0 && (o.CA == "" || o.CA == directory) {
-			b := client.Budget{Used: len(failed), Limit: limits.Failures}
+			b := apiv1.Budget{Used: len(failed), Limit: limits.Failures}
 			if limits.Failures > 0 && len(failed) >= limits.Failures {
 				b.AvailableAt = failed[len(failed)-limits.Failures].Add(fleet.FailureWindow)
 			}
-			out.Names = append(out.Names, client.NamedBudget{Name: o.Host, Budget: b})
+			out.Names = append(out.Names, apiv1.NamedBudget{Name: o.Host, Budget: b})
 		}
 	}
 	out.Names = topUsed(out.Names)
@@ -64,27 +64,27 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 }
 
 // domainBudgets counts the first-time certificates of each registered domain in the past week.
-func domainBudgets(v *state.View, directory string, limit int, now time.Time) []client.NamedBudget {
+func domainBudgets(v *state.View, directory string, limit int, now time.Time) []apiv1.NamedBudget {
 	used := map[string]int{}
 	for c := range v.Certificates() {
 		if !hosts.CountedUntil(c.Certificate, directory, now).IsZero() {
 			used[hostname.Registered(c.Host)]++
 		}
 	}
-	var out []client.NamedBudget
+	var out []apiv1.NamedBudget
 	for domain, n := range used {
-		b := client.Budget{Used: n, Limit: limit}
+		b := apiv1.Budget{Used: n, Limit: limit}
 		if limit > 0 && n >= limit {
 			_, b.AvailableAt = hosts.CountIssued(v, directory, domain, now, limit)
 		}
-		out = append(out, client.NamedBudget{Name: fleet.HostName(domain), Budget: b})
+		out = append(out, apiv1.NamedBudget{Name: fleet.HostName(domain), Budget: b})
 	}
 	return topUsed(out)
 }
 
 // topUsed returns the maxBudgetNames entries with the highest usage.
-func topUsed(in []client.NamedBudget) []client.NamedBudget {
-	slices.SortFunc(in, func(a, b client.NamedBudget) int {
+func topUsed(in []apiv1.NamedBudget) []apiv1.NamedBudget {
+	slices.SortFunc(in, func(a, b apiv1.NamedBudget) int {
 		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Name, b.Name))
 	})
 	return in[:min(len(in), maxBudgetNames)]

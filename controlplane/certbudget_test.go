@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -30,13 +30,13 @@ func TestCertBudget(t *testing.T) {
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "d.example.com", FailedValidations: []time.Time{now, now}, Problem: fleet.ReasonCARateLimited + ": wait"}})
 	tx.Commit()
 	got := controlplane.BudgetOf(s, controlplane.ACME{Directory: dir, Limits: controlplane.ACMELimits{Orders: 3, Failures: 2, Certificates: 2}})
-	want := client.CABudget{
+	want := apiv1.CABudget{
 		Directory: dir, State: "unavailable", Since: now, Until: now.Add(time.Minute), Problem: "no service",
-		Orders:  client.Budget{Used: 3, Limit: 3, AvailableAt: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
-		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
-		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.FailureWindow)}}},
+		Orders:  apiv1.Budget{Used: 3, Limit: 3, AvailableAt: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
+		Domains: []apiv1.NamedBudget{{Name: "example.co.uk", Budget: apiv1.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: apiv1.Budget{Used: 1, Limit: 2}}},
+		Names:   []apiv1.NamedBudget{{Name: "d.example.com", Budget: apiv1.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.FailureWindow)}}},
 	}
-	if d := cmp.Diff(client.CertBudget{CAs: []client.CABudget{want}, Waiting: 1}, got); d != "" {
+	if d := cmp.Diff(apiv1.CertBudget{CAs: []apiv1.CABudget{want}, Waiting: 1}, got); d != "" {
 		t.Error(d)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -46,7 +47,7 @@ func TestChecks_UnreachableMembers(t *testing.T) {
 	c := start(t, 1)
 	for i := 2; i <= 4; i++ {
 		cfg := newConfig(t, fmt.Sprintf("m%d", i), c.kek)
-		tok, err := client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +59,7 @@ func TestChecks_UnreachableMembers(t *testing.T) {
 		}
 	}
 	// the client times out after 10s
-	p, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	p, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -26,12 +27,12 @@ func (c *cluster) checkConcurrentClaims(t *testing.T) {
 		{"BÜCHER.claims6.example", "bücher.claims6.example."},
 	} {
 		var errs [2]error
-		var added [2]client.HostView
+		var added [2]apiv1.HostView
 		var wg sync.WaitGroup
 		for j, owner := range []string{"north", "south"} {
 			wg.Go(func() {
-				claim := client.HostCreate{Name: pair[j], Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-				added[j], errs[j] = client.Post[client.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", owner), claim)
+				claim := apiv1.HostCreate{Name: pair[j], Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
+				added[j], errs[j] = client.Post[apiv1.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", owner), claim)
 			})
 		}
 		wg.Wait()
@@ -39,7 +40,7 @@ func (c *cluster) checkConcurrentClaims(t *testing.T) {
 			t.Fatalf("%v: %v", pair, err)
 		}
 		for _, h := range added {
-			got, err := client.Get[client.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
+			got, err := client.Get[apiv1.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
 			if err != nil || !got.Contested {
 				t.Errorf("%s of %s: contested = %t (%v), want true", h.Name, h.Tenant, got.Contested, err)
 			}

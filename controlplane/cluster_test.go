@@ -17,6 +17,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -98,7 +99,7 @@ func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster 
 		c.join(newConfig(t, fmt.Sprintf("m%d", i), c.kek))
 	}
 	c.await("all members vote", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -112,10 +113,10 @@ func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster 
 
 func (c *cluster) join(cfg controlplane.Config) {
 	c.t.Helper()
-	var tok client.JoinTokenCreated
+	var tok apiv1.JoinTokenCreated
 	c.await("a join token is created", func() bool {
 		var err error
-		tok, err = client.Post[client.JoinTokenCreated](c.t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err = client.Post[apiv1.JoinTokenCreated](c.t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		return err == nil && tok.Secret != "" // the response to a retry after an election omits the secret
 	})
 	if _, err := controlplane.Join(c.t.Context(), cfg, tok.Secret, c.members[0].config.APIListen); err != nil {
@@ -196,7 +197,7 @@ func (c *cluster) leader() int {
 	c.t.Helper()
 	leader := -1
 	c.await("there is a leader", func() bool {
-		s, err := client.Get[client.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
 		for i, m := range c.members {
 			if err == nil && m.config.Member == s.Leader {
 				leader = i
@@ -209,7 +210,7 @@ func (c *cluster) leader() int {
 
 func tenant(t *testing.T, c *client.Client, id fleet.TenantID) {
 	t.Helper()
-	if _, err := client.Post[fleet.Tenant](t.Context(), c, "/v1/tenants", client.TenantCreate{ID: id}); err != nil {
+	if _, err := client.Post[fleet.Tenant](t.Context(), c, "/v1/tenants", apiv1.TenantCreate{ID: id}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -249,7 +250,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 		c.await("equal hashes", func() bool {
 			seen := map[string]bool{}
 			for i := range c.members {
-				s, err := client.Get[client.ClusterStatus](t.Context(), c.at(i), "/v1/cluster", url.Values{"hash": {"true"}})
+				s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(i), "/v1/cluster", url.Values{"hash": {"true"}})
 				if err != nil {
 					return false
 				}
@@ -264,7 +265,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 	t.Run("leader failover and rejoin", func(t *testing.T) {
 		c.members[lead].stop(t)
 		c.await("a write is accepted", func() bool {
-			_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", client.TenantCreate{ID: "after"})
+			_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: "after"})
 			return err == nil || errors.Is(err, fleet.ErrConflict)
 		})
 		old := c.members[lead].config
@@ -282,7 +283,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 		}
 		one := c.at(0)
 		c.await("the loss of quorum is detected", func() bool {
-			_, err := client.Post[fleet.Tenant](t.Context(), one, "/v1/tenants", client.TenantCreate{ID: "nobody"})
+			_, err := client.Post[fleet.Tenant](t.Context(), one, "/v1/tenants", apiv1.TenantCreate{ID: "nobody"})
 			return errors.Is(err, fleet.ErrUnavailable) && strings.Contains(err.Error(), "no leader")
 		})
 		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}); err != nil {
@@ -304,7 +305,7 @@ func auditLog(t *testing.T, c *client.Client) []fleet.AuditEntry {
 	var all []fleet.AuditEntry
 	q := url.Values{"limit": {"100"}}
 	for {
-		p, err := client.Get[client.Page[fleet.AuditEntry]](t.Context(), c, "/v1/audit", q)
+		p, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), c, "/v1/audit", q)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -322,13 +323,13 @@ func TestCluster_TenantIsolation(t *testing.T) {
 	op := c.client()
 	tenant(t, op, "red")
 	tenant(t, op, "blue")
-	created, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", client.TokenCreate{})
+	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	red := c.client(created.Secret)
-	host := client.HostCreate{Name: "API.Red.Example.", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-	h, err := client.Post[client.HostView](t.Context(), red, "/v1/tenants/red/hosts", host)
+	host := apiv1.HostCreate{Name: "API.Red.Example.", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
+	h, err := client.Post[apiv1.HostView](t.Context(), red, "/v1/tenants/red/hosts", host)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -353,7 +354,7 @@ func TestCluster_TenantIsolation(t *testing.T) {
 			return red.Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, map[string]any{"cordoned": true}, nil)
 		},
 		"create join token": func() error {
-			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil, client.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
+			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil, apiv1.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
 		},
 		"node poll": func() error {
 			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Manifests: []fleet.ManifestReport{}}, nil)
@@ -442,7 +443,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", c.kek)
-	tok, err := client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+	tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -459,7 +460,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 		t.Fatal(err)
 	}
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil)}))
-	s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+	s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
 	if err != nil || len(s.Members) != 2 {
 		t.Fatalf("members %+v, %v", s.Members, err)
 	}
@@ -476,7 +477,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	c.run(c.members[0].config)
 	c.run(cfg)
 	c.await("the reachable member is promoted", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
 		return err == nil && len(s.Members) == 2 && s.Members[1].Suffrage == "voter"
 	})
 }

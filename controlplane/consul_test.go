@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/discovery/consultest"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -51,7 +52,7 @@ func TestConsul(t *testing.T) {
 	t.Run("join through Consul", func(t *testing.T) {
 		health(members, map[string]string{"m1": "passing"})
 		s.Register("stranger", members, strings.Split(s.Address, ":")[0], 8500) // not a member, so the CA pin rejects it
-		tok, err := client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,7 +81,7 @@ func TestConsul(t *testing.T) {
 		}
 		cordon := func(on bool) {
 			t.Helper()
-			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, client.NodeUpdate{Cordoned: &on}, nil, client.IfMatchAny()))
+			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, apiv1.NodeUpdate{Cordoned: &on}, nil, client.IfMatchAny()))
 		}
 		cordon(true)
 		health(edges, map[string]string{"n1": "maintenance"})
@@ -94,7 +95,7 @@ func TestConsul(t *testing.T) {
 
 	tenant(t, c.client(), "acme")
 	services := func() []fleet.ResolvedOrigin {
-		h, err := client.Get[client.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts/www.acme.example", nil)
+		h, err := client.Get[apiv1.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts/www.acme.example", nil)
 		if err != nil {
 			return nil
 		}
@@ -120,7 +121,7 @@ func TestConsul(t *testing.T) {
 		})
 	}
 	t.Run("service origin", func(t *testing.T) {
-		if _, err := client.Post[client.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
+		if _, err := client.Post[apiv1.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
 			t.Fatal(err)
 		}
 		resolved(fleet.ConditionWaiting, fleet.ReasonOriginUnresolved)
@@ -133,7 +134,7 @@ func TestConsul(t *testing.T) {
 			t.Errorf("rejected instances: %+v", r)
 		}
 		allow := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
-		check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/tenants/acme", nil, client.TenantUpdate{AllowedOrigins: &allow}, nil, client.IfMatchAny()))
+		check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/tenants/acme", nil, apiv1.TenantUpdate{AllowedOrigins: &allow}, nil, client.IfMatchAny()))
 		resolved(fleet.ConditionTrue, "", "https://10.0.0.1:8443", "https://203.0.113.8:8443")
 		s.Deregister("w2")
 		resolved(fleet.ConditionTrue, "", "https://203.0.113.8:8443")
@@ -144,7 +145,7 @@ func TestConsul(t *testing.T) {
 	t.Run("Consul outage", func(t *testing.T) {
 		s.Kill()
 		c.await("the check warns", func() bool {
-			p, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+			p, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 			return err == nil && slices.ContainsFunc(p.Items, func(k fleet.Check) bool {
 				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes are unaffected")
 			})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -27,7 +28,7 @@ func (c *cluster) runRestoreDrill() fleet.Drill {
 // startRestoreDrill starts a restore drill.
 func (c *cluster) startRestoreDrill() fleet.Drill {
 	c.t.Helper()
-	d, err := client.Post[fleet.Drill](c.t.Context(), c.client(), "/v1/drills", client.DrillCreate{Kind: fleet.DrillRestore})
+	d, err := client.Post[fleet.Drill](c.t.Context(), c.client(), "/v1/drills", apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	if err != nil {
 		c.t.Fatal(err)
 	}

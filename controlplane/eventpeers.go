@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"strconv"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -29,7 +30,7 @@ func (p eventPeers) Watermarks(ctx context.Context, id fleet.MemberID, after eve
 	if after.Node != "" {
 		q = url.Values{"node": {string(after.Node)}, "boot": {after.Boot}}
 	}
-	page, err := getFromPeer[client.Page[events.BootWatermark]](ctx, p.m, id, "/v1/cluster/events/inventory", q)
+	page, err := getFromPeer[apiv1.Page[events.BootWatermark]](ctx, p.m, id, "/v1/cluster/events/inventory", q)
 	return page.Items, err
 }
 

@@ -5,8 +5,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -34,7 +34,7 @@ func ZoneOf(s *state.Store, c DNS, sinceLeaderContact func() time.Duration) dns.
 func ValidateDNS(d DNS) error { return d.validate() }
 
 // BudgetOf returns the certificate budget for one CA.
-func BudgetOf(s *state.Store, a ACME) client.CertBudget { return budgetOf(s.Read(), utcNow(), a) }
+func BudgetOf(s *state.Store, a ACME) apiv1.CertBudget { return budgetOf(s.Read(), utcNow(), a) }
 
 // RunWithPollInterval is RunWith with a custom provider poll interval.
 func RunWithPollInterval(ctx context.Context, c Config, p KEKProvider, interval time.Duration, log io.Writer) error {

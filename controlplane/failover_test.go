@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -43,7 +44,7 @@ func (w *writers) run(at *client.Client, writer int) {
 		default:
 		}
 		id := fleet.TenantID(fmt.Sprintf("%s-%d-%d", w.name, writer, n))
-		if _, err := client.Post[fleet.Tenant](w.t.Context(), at, "/v1/tenants", client.TenantCreate{ID: id}); err != nil {
+		if _, err := client.Post[fleet.Tenant](w.t.Context(), at, "/v1/tenants", apiv1.TenantCreate{ID: id}); err != nil {
 			w.t.Errorf("write %s: %v", id, err)
 			return
 		}
@@ -91,11 +92,11 @@ func TestFailover_TransferIsLossless(t *testing.T) {
 	for i := range 20 {
 		w.progress()
 		// Send the request to each member in turn, alternating between a specific target and any target.
-		in := client.LeaderTransfer{Reason: "maintenance"}
+		in := apiv1.LeaderTransfer{Reason: "maintenance"}
 		if lead := c.leader(); i%2 == 0 {
 			in.To = c.members[(lead+1)%3].config.Member
 		}
-		got, err := client.Post[client.LeaderTransferred](t.Context(), c.at(i%3), "/v1/cluster/transfer-leader", in)
+		got, err := client.Post[apiv1.LeaderTransferred](t.Context(), c.at(i%3), "/v1/cluster/transfer-leader", in)
 		if err != nil || got.Leader == got.From || in.To != "" && got.Leader != in.To {
 			t.Errorf("transfer %d to %q: %+v, %v", i, in.To, got, err)
 		}
@@ -103,7 +104,7 @@ func TestFailover_TransferIsLossless(t *testing.T) {
 	w.progress()
 	w.stopAndVerify(c)
 
-	if err := c.client().Do(t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, client.LeaderTransfer{To: "m9"}, nil); !errors.Is(err, fleet.ErrNotFound) {
+	if err := c.client().Do(t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, apiv1.LeaderTransfer{To: "m9"}, nil); !errors.Is(err, fleet.ErrNotFound) {
 		t.Errorf("transfer to a member that does not exist: %v", err)
 	}
 }
@@ -140,7 +141,7 @@ func TestFailover_RetriesAreIdempotent(t *testing.T) {
 			for i := range each {
 				spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i)}
 				// The rule has no ID, so a duplicated request would create a second rule.
-				if _, err := client.Post[fleet.Rule](t.Context(), cl, "/v1/tenants/red/rules", client.RuleCreate{Spec: spec}); err != nil {
+				if _, err := client.Post[fleet.Rule](t.Context(), cl, "/v1/tenants/red/rules", apiv1.RuleCreate{Spec: spec}); err != nil {
 					failed <- err
 				}
 				started <- struct{}{}

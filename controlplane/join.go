@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -44,7 +45,7 @@ func Join(ctx context.Context, c Config, token, address string) (cluster fleet.C
 	if err != nil {
 		return "", err
 	}
-	got, err := client.Post[client.MemberJoined](ctx, cl, "/v1/cluster/join", client.MemberJoin{
+	got, err := client.Post[apiv1.MemberJoined](ctx, cl, "/v1/cluster/join", apiv1.MemberJoin{
 		Token: token, Member: c.advertised(observability.Version), CSR: string(csr), APICSR: string(apiCSR), Sent: time.Now().UTC(),
 	})
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -115,7 +116,7 @@ func (c *cluster) awaitKEKStatus(r *runningMember, loaded, up string, words ...s
 func (c *cluster) awaitLeader(i int) {
 	c.t.Helper()
 	c.await("member "+string(c.members[i].config.Member)+" leads", func() bool {
-		s, err := client.Get[client.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
 		return err == nil && s.Leader == c.members[i].config.Member
 	})
 }
@@ -124,7 +125,7 @@ func (c *cluster) awaitLeader(i int) {
 func (c *cluster) transferTo(i int) {
 	c.t.Helper()
 	c.await("leadership is transferred", func() bool {
-		return c.client().Do(c.t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, client.LeaderTransfer{To: c.members[i].config.Member}, nil) == nil
+		return c.client().Do(c.t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, apiv1.LeaderTransfer{To: c.members[i].config.Member}, nil) == nil
 	})
 }
 
@@ -132,7 +133,7 @@ func (c *cluster) transferTo(i int) {
 func (c *cluster) awaitJoinToken(i int) {
 	c.t.Helper()
 	c.await("a join token is created through member "+string(c.members[i].config.Member), func() bool {
-		_, err := client.Post[client.JoinTokenCreated](c.t.Context(), c.at(i), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
+		_, err := client.Post[apiv1.JoinTokenCreated](c.t.Context(), c.at(i), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 		return err == nil
 	})
 }
@@ -141,10 +142,10 @@ func TestKEKProvider_Outage(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", filepath.Join(t.TempDir(), "nowhere"))
-	var tok client.JoinTokenCreated
+	var tok apiv1.JoinTokenCreated
 	c.await("a join token is created", func() (ok bool) {
 		var err error
-		tok, err = client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err = client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		return err == nil
 	})
 	if _, err := controlplane.Join(t.Context(), cfg, tok.Secret, c.members[0].config.APIListen); err != nil {
@@ -153,8 +154,8 @@ func TestKEKProvider_Outage(t *testing.T) {
 	kms := &fakeKMS{file: c.kek, failure: fleet.NewError(fleet.ErrUnavailable, "kms", "the service answers 503")}
 	m2 := c.runWithProvider(cfg, kms)
 	c.await("both members vote", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
-		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m client.MemberStatus) bool { return m.Suffrage != "voter" })
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m apiv1.MemberStatus) bool { return m.Suffrage != "voter" })
 	})
 
 	// The provider is down at startup. The member still votes and serves reads, and the other member signs.
@@ -199,7 +200,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	kms.mu.Unlock()
 	c.awaitKEKStatus(m2, "1", "1")
 	c.await("the cluster sees its key", func() bool {
-		s, err := client.Get[client.KEKStatus](t.Context(), c.client(), "/v1/cluster/kek", nil)
+		s, err := client.Get[apiv1.KEKStatus](t.Context(), c.client(), "/v1/cluster/kek", nil)
 		return err == nil && len(s.Members) == 2 && slices.Equal(s.Members[0].Keys, s.Members[1].Keys)
 	})
 	c.transferTo(1)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -17,7 +18,7 @@ import (
 
 // suffrage returns a member's suffrage, or "" if it is not in the cluster.
 func (c *cluster) suffrage(id fleet.MemberID) string {
-	p, err := client.Get[client.Page[client.MemberStatus]](c.t.Context(), c.client(), "/v1/cluster/members", nil)
+	p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](c.t.Context(), c.client(), "/v1/cluster/members", nil)
 	if err != nil {
 		return "unknown"
 	}
@@ -49,7 +50,7 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 
 	// Remove the leader. It transfers leadership and exits when it learns of its removal.
 	removed := c.members[0]
-	if _, err := client.Post[client.LeaderTransferred](t.Context(), c.client(), "/v1/cluster/transfer-leader", client.LeaderTransfer{To: removed.config.Member}); err != nil {
+	if _, err := client.Post[apiv1.LeaderTransferred](t.Context(), c.client(), "/v1/cluster/transfer-leader", apiv1.LeaderTransfer{To: removed.config.Member}); err != nil {
 		t.Fatal(err)
 	}
 	c.members = c.members[1:]
@@ -105,7 +106,7 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 	}
 	var healthy []fleet.MemberID
 	c.await("all members are healthy", func() bool {
-		p, err := client.Get[client.Page[client.MemberStatus]](t.Context(), c.client(), "/v1/cluster/members", nil)
+		p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](t.Context(), c.client(), "/v1/cluster/members", nil)
 		healthy = nil
 		for _, m := range p.Items {
 			if m.Health != nil && m.Health.Healthy {
@@ -123,7 +124,7 @@ func TestAutopilot_PromotesAfterStabilization(t *testing.T) {
 	newcomer := newConfig(t, "m2", c.kek)
 	c.join(newcomer)
 	c.await("the new member is healthy", func() bool {
-		p, err := client.Get[client.Page[client.MemberStatus]](t.Context(), c.at(0), "/v1/cluster/members", nil)
+		p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](t.Context(), c.at(0), "/v1/cluster/members", nil)
 		return err == nil && len(p.Items) == 2 && p.Items[1].Suffrage == "nonvoter" && p.Items[1].Health != nil && p.Items[1].Health.Healthy
 	})
 	c.members[1].stop(t)
@@ -203,7 +204,7 @@ func TestAutopilot_RemovesOnlyDeadMembers(t *testing.T) {
 	c.join(dead)
 	c.join(noAPI)
 	members := func() map[fleet.MemberID]string {
-		s, err := client.Get[client.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", nil)
 		if err != nil {
 			return nil
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -37,12 +38,12 @@ func (c *cluster) snapshot() []byte {
 }
 
 // awaitStatus waits for a leader and returns the cluster status with the state hash.
-func (c *cluster) awaitStatus() client.ClusterStatus {
+func (c *cluster) awaitStatus() apiv1.ClusterStatus {
 	c.t.Helper()
-	var s client.ClusterStatus
+	var s apiv1.ClusterStatus
 	c.await("there is a leader", func() bool {
 		var err error
-		s, err = client.Get[client.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		s, err = client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", map[string][]string{"hash": {"true"}})
 		return err == nil && s.Leader != ""
 	})
 	return s
@@ -51,7 +52,7 @@ func (c *cluster) awaitStatus() client.ClusterStatus {
 func (c *cluster) addTenant(id fleet.TenantID) {
 	c.t.Helper()
 	c.await("tenant "+string(id)+" exists", func() bool {
-		_, err := client.Post[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants", client.TenantCreate{ID: id})
+		_, err := client.Post[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: id})
 		return err == nil || errors.Is(err, fleet.ErrConflict)
 	})
 }
@@ -131,11 +132,11 @@ func TestRecover(t *testing.T) {
 	c.awaitStatus()
 	c.join(newConfig(t, "m4", c.kek))
 	c.await("the newcomer has the same state", func() bool {
-		one, err := client.Get[client.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		one, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", map[string][]string{"hash": {"true"}})
 		if err != nil {
 			return false
 		}
-		other, err := client.Get[client.ClusterStatus](t.Context(), c.at(1), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		other, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(1), "/v1/cluster", map[string][]string{"hash": {"true"}})
 		return err == nil && len(one.Members) == 2 && one.Applied == other.Applied && one.StateHash == other.StateHash
 	})
 	if !c.hasTenant("after") {
@@ -195,7 +196,7 @@ func TestInitFromSnapshot(t *testing.T) {
 	c.addTenant("new")
 	c.join(newConfig(t, "m8", c.kek))
 	c.await("two members vote", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
 		return err == nil && len(s.Members) == 2 && s.Members[0].Suffrage == "voter" && s.Members[1].Suffrage == "voter"
 	})
 }

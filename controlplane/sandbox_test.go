@@ -15,6 +15,7 @@ import (
 	ll "github.com/landlock-lsm/go-landlock/landlock/syscall"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -74,7 +75,7 @@ func reportSandbox(t *testing.T) {
 	})
 	err := controlplane.CheckRuleset(t.Context(), c.members[0].config, state.New(), nil, []byte("rules"))
 	t.Logf("KEK readable: %t (%v)", err == nil, err)
-	checks, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

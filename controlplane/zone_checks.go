@@ -8,20 +8,20 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // showZone describes the zone as served by this member.
-func (m *member) showZone() client.Zone {
+func (m *member) showZone() apiv1.Zone {
 	apex := m.zone.Apex()
-	out := client.Zone{Member: m.config.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []client.ZoneNameServer{}, Sets: m.state.Read().DNSSets()}
+	out := apiv1.Zone{Member: m.config.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []apiv1.ZoneNameServer{}, Sets: m.state.Read().DNSSets()}
 	if out.Sets == nil {
 		out.Sets = []fleet.DNSSet{}
 	}
 	for _, s := range apex.Servers {
-		ns := client.ZoneNameServer{Name: s.Name}
+		ns := apiv1.ZoneNameServer{Name: s.Name}
 		if s.Addr.IsValid() {
 			ns.Address = s.Addr.String()
 		}
@@ -40,8 +40,8 @@ func (m *member) showZone() client.Zone {
 	return out
 }
 
-func zonePeer(p dns.PeerStatus) client.ZonePeer {
-	out := client.ZonePeer{Address: p.Addr, Serial: p.Serial, At: p.At}
+func zonePeer(p dns.PeerStatus) apiv1.ZonePeer {
+	out := apiv1.ZonePeer{Address: p.Addr, Serial: p.Serial, At: p.At}
 	if p.Err != nil {
 		out.Error = p.Err.Error()
 	}

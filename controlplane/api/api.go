@@ -16,9 +16,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
@@ -91,14 +91,14 @@ type Options struct {
 	// Consul reports whether the cluster watches Consul, so that hosts may use services as origins.
 	Consul bool
 	// OwnStats returns this member's Raft status, and Stats fetches that of any member.
-	OwnStats         func() client.RaftStats
-	Stats            func(ctx context.Context, m fleet.Member) (client.RaftStats, error)
+	OwnStats         func() apiv1.RaftStats
+	Stats            func(ctx context.Context, m fleet.Member) (apiv1.RaftStats, error)
 	HealthThresholds HealthThresholds
 	// Zone returns the edge zone as served by this member. CheckZone queries every name server for it.
-	Zone      func() client.Zone
+	Zone      func() apiv1.Zone
 	CheckZone func(ctx context.Context) []fleet.Check
 	// CertBudget returns the usage of the CAs' rate limits.
-	CertBudget func() client.CertBudget
+	CertBudget func() apiv1.CertBudget
 	// Recheck makes the leader reconcile a host immediately.
 	Recheck func(fleet.HostName)
 	// Forward is the transport to other members, authenticated with this member's certificate.

@@ -9,7 +9,7 @@ import (
 	"io"
 	"net/http"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/rollout"
@@ -23,7 +23,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 	"snapshot-restore":      always,
 	"kek-rotate":            always,
 	"operator-user-create": func(a *API, in any) bool {
-		i, ok := in.(*Input[client.UserCreate])
+		i, ok := in.(*Input[apiv1.UserCreate])
 		return ok && a.isPrivileged(i.Body.Roles)
 	},
 	"operator-user-update": func(a *API, in any) bool {
@@ -39,7 +39,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 		return a.isPrivileged(u.Spec.Roles)
 	},
 	"rollout-start": func(_ *API, in any) bool {
-		i, ok := in.(*Input[client.RolloutStart])
+		i, ok := in.(*Input[apiv1.RolloutStart])
 		return ok && i.Body.Emergency // reaches all nodes within minutes
 	},
 	"rollout-action": func(a *API, in any) bool {
@@ -55,7 +55,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 		return ok && i.Body.IsFasterThanEmergency(len(a.view().NodesOf(fleet.GroupName(i.Name))))
 	},
 	"operator-role-create": func(_ *API, in any) bool {
-		i, ok := in.(*Input[client.RoleCreate])
+		i, ok := in.(*Input[apiv1.RoleCreate])
 		return ok && fleet.IsPrivileged(fleet.NewPermissionSet(i.Body.Permissions...))
 	},
 }
@@ -156,12 +156,12 @@ func (a *API) registerApprovals() {
 
 type approvalBody = Body[fleet.Approval]
 
-func (a *API) approvalList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Approval]], error) {
-	out := client.Page[fleet.Approval]{Items: a.view().Approvals()}
+func (a *API) approvalList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Approval]], error) {
+	out := apiv1.Page[fleet.Approval]{Items: a.view().Approvals()}
 	if out.Items == nil {
 		out.Items = []fleet.Approval{}
 	}
-	return &Body[client.Page[fleet.Approval]]{Body: out}, nil
+	return &Body[apiv1.Page[fleet.Approval]]{Body: out}, nil
 }
 
 func (a *API) approval(id string) (fleet.Approval, error) {
@@ -281,7 +281,7 @@ func (a *API) replay(ctx context.Context, ap fleet.Approval, as caller) string {
 	if w.status < 300 {
 		return ""
 	}
-	var p client.Problem
+	var p apiv1.Problem
 	if json.Unmarshal(w.body.Bytes(), &p) != nil || p.Detail == "" {
 		p.Detail = http.StatusText(w.status)
 	}

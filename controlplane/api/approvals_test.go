@@ -12,7 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -66,12 +66,12 @@ func TestApproval_RequiresSecondUser(t *testing.T) {
 		t.Fatal("the request executed without approval")
 	}
 	path := "/v1/approvals/" + string(ap.ID)
-	var second client.TokenCreated
-	f.at(0, alice).call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&second)
-	var bobs client.TokenCreated // known to alice, who created it
-	f.at(0, alice).call("POST", "/v1/tokens", client.TokenCreate{User: "bob"}).want(201).into(&bobs)
-	var rotated client.TokenCreated
-	f.at(0, bobs.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&rotated)
+	var second apiv1.TokenCreated
+	f.at(0, alice).call("POST", "/v1/tokens", apiv1.TokenCreate{User: "alice"}).want(201).into(&second)
+	var bobs apiv1.TokenCreated // known to alice, who created it
+	f.at(0, alice).call("POST", "/v1/tokens", apiv1.TokenCreate{User: "bob"}).want(201).into(&bobs)
+	var rotated apiv1.TokenCreated
+	f.at(0, bobs.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&rotated)
 	analyst := f.userToken("ann", "", "analyst")
 	for name, token := range map[string]string{
 		"herself": alice, "herself with another token": second.Secret, "a token she created for another user": rotated.Secret,
@@ -103,14 +103,14 @@ func TestApproval_Predicates(t *testing.T) {
 	f, alice, bob := openWithApproval(t)
 	a := f.at(0, alice)
 	f.wantPending(a.call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}))
-	f.wantPending(a.call("POST", "/v1/users", client.UserCreate{ID: "eve", Roles: []fleet.RoleName{"administrator"}}))
-	f.wantPending(a.call("POST", "/v1/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermApprovalsDecide}}))
-	rollout := client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: true}}
+	f.wantPending(a.call("POST", "/v1/users", apiv1.UserCreate{ID: "eve", Roles: []fleet.RoleName{"administrator"}}))
+	f.wantPending(a.call("POST", "/v1/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermApprovalsDecide}}))
+	rollout := apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: true}}
 	f.wantPending(a.call("POST", "/v1/rollouts", rollout))
 	rollout.Emergency = false
 	a.call("POST", "/v1/rollouts", rollout).want(404) // not held, so the handler ran and found no release
-	a.call("POST", "/v1/users", client.UserCreate{ID: "carl", Roles: []fleet.RoleName{"analyst"}}).want(201)
-	promote := f.wantPending(a.call("PATCH", "/v1/users/carl", client.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}))
+	a.call("POST", "/v1/users", apiv1.UserCreate{ID: "carl", Roles: []fleet.RoleName{"analyst"}}).want(201)
+	promote := f.wantPending(a.call("PATCH", "/v1/users/carl", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}))
 	a.call("PATCH", "/v1/users/carl", map[string]any{"name": "Carl"}).want(200)
 	a.call("POST", "/v1/users", `{"id":"x"`).want(400) // invalid requests are rejected, not held
 	// Disabling a user is immediate, but enabling needs approval.
@@ -120,10 +120,10 @@ func TestApproval_Predicates(t *testing.T) {
 	a.call("POST", "/v1/approvals/"+string(promote.ID)+"/deny", nil).want(200) // withdraws her own request
 	// Only personal tokens can request approval.
 	f.op().call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}).want(403)
-	var known client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&known)
+	var known apiv1.TokenCreated
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{User: "alice"}).want(201).into(&known)
 	f.at(0, known.Secret).call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}).want(403)
-	var p client.Page[fleet.Approval]
+	var p apiv1.Page[fleet.Approval]
 	a.call("GET", "/v1/approvals", nil).want(200).into(&p)
 	if len(p.Items) != 6 {
 		t.Errorf("got %d approvals, want 6", len(p.Items))
@@ -142,21 +142,21 @@ func TestApproval_Rollouts(t *testing.T) {
 	policy.Waves = []fleet.WaveSpec{{Percent: 100}}
 	f.wantPending(a.call("POST", path, policy))
 
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	f.op().call("POST", "/v1/releases", repository(t, online, "1.0.0")).want(200)
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
 		f.supervisedNode(id, byte(i+1))
 	}
 	var r fleet.NodeRollout
-	a.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
+	a.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
 	f.activate(r.ID)
 	actions := "/v1/rollouts/" + string(r.ID) + "/actions"
-	a.call("POST", actions, client.RolloutAction{Action: "promote"}).want(200)
-	a.call("POST", actions, client.RolloutAction{Action: "pause"}).want(200)
-	a.call("POST", actions, client.RolloutAction{Action: "resume"}).want(200)
-	f.wantPending(a.call("POST", actions, client.RolloutAction{Action: "promote", Waves: 2}))
-	ap := f.wantPending(a.call("POST", actions, client.RolloutAction{Action: "promote", Waves: fleet.MaxWaves}))
+	a.call("POST", actions, apiv1.RolloutAction{Action: "promote"}).want(200)
+	a.call("POST", actions, apiv1.RolloutAction{Action: "pause"}).want(200)
+	a.call("POST", actions, apiv1.RolloutAction{Action: "resume"}).want(200)
+	f.wantPending(a.call("POST", actions, apiv1.RolloutAction{Action: "promote", Waves: 2}))
+	ap := f.wantPending(a.call("POST", actions, apiv1.RolloutAction{Action: "promote", Waves: fleet.MaxWaves}))
 	if r, _ = f.members[0].state.Read().NodeRollout(r.ID); r.Promoted != 1 {
 		t.Errorf("got %d promoted waves without approval, want 1", r.Promoted)
 	}
@@ -177,7 +177,7 @@ func TestApproval_RecordsFailure(t *testing.T) {
 	// The request fails if the requester is no longer authorized.
 	for _, gone := range []func(){
 		func() {
-			f.at(0, bob).call("PATCH", "/v1/users/alice", client.UserUpdate{Roles: &[]fleet.RoleName{"analyst"}}).want(200)
+			f.at(0, bob).call("PATCH", "/v1/users/alice", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"analyst"}}).want(200)
 		},
 		func() { f.at(0, bob).call("POST", "/v1/users/alice/disable", nil).want(200) },
 	} {
@@ -196,9 +196,9 @@ func TestApproval_RecordsFailure(t *testing.T) {
 
 func TestApproval_Restore(t *testing.T) {
 	f, alice, bob := openWithApproval(t)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	file, _ := f.op().save()
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "late"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "late"}).want(201)
 	if status, body := f.op().restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 403 {
 		t.Fatalf("a service token: %d %s", status, body)
 	}
@@ -253,17 +253,17 @@ func TestApproval_Restore(t *testing.T) {
 func TestApproval_RejectsSockPuppets(t *testing.T) {
 	f, alice, bob := openWithApproval(t)
 	rotate := func(token string) string {
-		var own client.TokenCreated
-		f.at(0, token).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&own)
+		var own apiv1.TokenCreated
+		f.at(0, token).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&own)
 		return own.Secret
 	}
 	// Alice requests a new administrator and Bob approves. The introducer then takes over the first token.
 	puppet := func(name string, by string) string {
 		t.Helper()
-		ap := f.wantPending(f.at(0, alice).call("POST", "/v1/users", client.UserCreate{ID: name, Roles: []fleet.RoleName{"administrator"}}))
+		ap := f.wantPending(f.at(0, alice).call("POST", "/v1/users", apiv1.UserCreate{ID: name, Roles: []fleet.RoleName{"administrator"}}))
 		f.at(0, bob).call("POST", "/v1/approvals/"+string(ap.ID)+"/approve", nil).want(200)
-		var first client.TokenCreated
-		f.at(0, by).call("POST", "/v1/tokens", client.TokenCreate{User: name}).want(201).into(&first)
+		var first apiv1.TokenCreated
+		f.at(0, by).call("POST", "/v1/tokens", apiv1.TokenCreate{User: name}).want(201).into(&first)
 		return rotate(first.Secret)
 	}
 	eve := puppet("eve", alice)

@@ -15,8 +15,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -50,7 +50,7 @@ type AuditQuery struct {
 	ReadQuery
 }
 
-func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[client.Page[fleet.AuditEntry]], error) {
+func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[apiv1.Page[fleet.AuditEntry]], error) {
 	after, err := strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64)
 	if err != nil {
 		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page, or the sequence number of an entry", in.Cursor)
@@ -66,14 +66,14 @@ func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[client.Page[
 	if err != nil {
 		return nil, err
 	}
-	out := client.Page[fleet.AuditEntry]{Items: p.Entries}
+	out := apiv1.Page[fleet.AuditEntry]{Items: p.Entries}
 	if out.Items == nil {
 		out.Items = []fleet.AuditEntry{}
 	}
 	if p.Next > 0 {
 		out.Next = itoa(p.Next)
 	}
-	return &Body[client.Page[fleet.AuditEntry]]{Body: out}, nil
+	return &Body[apiv1.Page[fleet.AuditEntry]]{Body: out}, nil
 }
 
 // tenantFilter returns the tenant to filter by. A tenant token is confined to its tenant. An operator gets the
@@ -113,20 +113,20 @@ func (a *API) auditExport(ctx context.Context, in *AuditExportQuery) (*BytesOutp
 	return &BytesOutput{ContentType: typeNDJSON, Body: b}, err
 }
 
-func (a *API) auditKey(context.Context, *ReadQuery) (*Body[client.AuditKey], error) {
+func (a *API) auditKey(context.Context, *ReadQuery) (*Body[apiv1.AuditKey], error) {
 	c, _ := a.view().Cluster()
 	der, err := x509.MarshalPKIXPublicKey(ed25519.PublicKey(c.AuditKey))
 	if err != nil {
 		return nil, fmt.Errorf("encode audit key: %w", err)
 	}
 	sum := sha256.Sum256(c.AuditKey)
-	return &Body[client.AuditKey]{Body: client.AuditKey{
+	return &Body[apiv1.AuditKey]{Body: apiv1.AuditKey{
 		Cluster: c.ID, PEM: string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})), Fingerprint: hex.EncodeToString(sum[:]),
 	}}, nil
 }
 
-func (a *API) auditSegmentList(context.Context, *struct{}) (*Body[client.StoredAuditSegments], error) {
-	return &Body[client.StoredAuditSegments]{Body: client.StoredAuditSegments{Digests: a.o.Audit.Inventory()}}, nil
+func (a *API) auditSegmentList(context.Context, *struct{}) (*Body[apiv1.StoredAuditSegments], error) {
+	return &Body[apiv1.StoredAuditSegments]{Body: apiv1.StoredAuditSegments{Digests: a.o.Audit.Inventory()}}, nil
 }
 
 // SegmentPath identifies an audit segment.

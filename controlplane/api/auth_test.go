@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -56,8 +56,8 @@ func (f *fixture) node(id fleet.NodeID, last byte) {
 
 func TestEnroll_Retry(t *testing.T) {
 	f := open(t, 2)
-	var token client.JoinTokenCreated
-	f.at(0, f.operator).call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
+	var token apiv1.JoinTokenCreated
+	f.at(0, f.operator).call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
 	first := enrollment(t, token.Secret)
 	other := enrollment(t, token.Secret)
 	stolen := first
@@ -84,7 +84,7 @@ func TestEnroll_Retry(t *testing.T) {
 
 func TestForward_KeepsSourceAndID(t *testing.T) {
 	f := open(t, 2)
-	a := f.at(1, f.operator).with("X-Request-Id", strings.Repeat("a", 32)).call("POST", "/v1/tenants", client.TenantCreate{ID: "red"}).want(201)
+	a := f.at(1, f.operator).with("X-Request-Id", strings.Repeat("a", 32)).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "red"}).want(201)
 	entries := f.audit()
 	e := entries[len(entries)-1]
 	id := a.header.Get("X-Request-Id")
@@ -175,7 +175,7 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 	before := len(f.audit())
 	a := f.at(1, red)
 	a.header = spoofs()[0]
-	a.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201)
+	a.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201)
 	for _, e := range f.audit()[before:] {
 		if e.Source != "127.0.0.1" || !strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Client || strings.HasPrefix(e.RequestID, "fff") {
 			t.Errorf("the audit log trusted a spoofed header: %+v", e)
@@ -219,7 +219,7 @@ func TestForward_SingleHop(t *testing.T) {
 	f := open(t, 2)
 	// Each member considers the other the leader.
 	f.lead("m1")
-	a := f.at(1, f.operator, f.memberCert("m1")).with("Edgefleet-Forwarded-By", "m1").call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(503)
+	a := f.at(1, f.operator, f.memberCert("m1")).with("Edgefleet-Forwarded-By", "m1").call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503)
 	if !strings.Contains(a.Detail, "is not the leader") {
 		t.Errorf("got %s", a.Detail)
 	}
@@ -287,8 +287,8 @@ func TestIdentify_ExpiredCertificate(t *testing.T) {
 func TestNode_Lifecycle(t *testing.T) {
 	f := open(t, 2)
 	f.tenant("red", "")
-	var tok client.JoinTokenCreated
-	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&tok)
+	var tok apiv1.JoinTokenCreated
+	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&tok)
 	key, err := mtls.NewKey()
 	must(t, err)
 	csr, err := mtls.CSR(key)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 )
 
 // index returns the response's Edgefleet-Index.
@@ -47,7 +47,7 @@ func receive(t *testing.T, what string, got <-chan response) response {
 
 func (f *fixture) rename(tenant, name string) {
 	f.t.Helper()
-	f.op().call("PATCH", "/v1/tenants/"+tenant, client.TenantUpdate{Name: &name}).want(200)
+	f.op().call("PATCH", "/v1/tenants/"+tenant, apiv1.TenantUpdate{Name: &name}).want(200)
 }
 
 func TestBlocking_WakesOnChange(t *testing.T) {
@@ -134,7 +134,7 @@ func TestBlocking_LeaderChange(t *testing.T) {
 	}
 	f.log.mu.Unlock()
 	name := "Red"
-	f.at(1, f.operator).call("PATCH", "/v1/tenants/red", client.TenantUpdate{Name: &name}).want(200)
+	f.at(1, f.operator).call("PATCH", "/v1/tenants/red", apiv1.TenantUpdate{Name: &name}).want(200)
 	if a := receive(t, "the change", got).want(200); !bytes.Contains(a.body, []byte(`"Red"`)) {
 		t.Errorf("got %s", a.body)
 	}
@@ -176,8 +176,8 @@ func TestBlocking_Limits(t *testing.T) {
 	first := f.at(0, red).startBlocking(0, 1, path, at)
 	second := f.at(0, red).startBlocking(0, 2, path, at)
 	full := fmt.Sprintf("?consistency=stale&index=%d", at)
-	var another client.TokenCreated // another token shares the tenant's limit
-	f.op().call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&another)
+	var another apiv1.TokenCreated // another token shares the tenant's limit
+	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201).into(&another)
 	f.at(0, another.Secret).call("GET", "/v1/tenants/red"+full, nil).want(429)
 	if got := f.at(0, red).call("GET", "/v1/tenants/red"+full, nil).want(429); got.header.Get("Retry-After") == "" || !strings.Contains(got.Detail, "this caller") {
 		t.Errorf("got %s", got.body)

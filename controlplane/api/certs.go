@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -36,7 +36,7 @@ type CertListQuery struct {
 	ListQuery
 }
 
-func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[client.Page[client.CertificateView]], error) {
+func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[apiv1.Page[apiv1.CertificateView]], error) {
 	tenant, err := tenantFilter(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
@@ -56,12 +56,12 @@ func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[client.Pag
 	v := a.view()
 	certs := v.CertificatesByExpiry(tenant, after, host, until, in.Limit+1)
 	s := a.newCertViewer(v)
-	views := make([]client.CertificateView, len(certs))
+	views := make([]apiv1.CertificateView, len(certs))
 	for i, c := range certs {
 		views[i] = s.view(c)
 		views[i].Chain = "" // omitted from lists to keep pages small
 	}
-	return page(views, in.Limit, func(c client.CertificateView) string {
+	return page(views, in.Limit, func(c apiv1.CertificateView) string {
 		return strconv.FormatInt(c.NotAfter.Unix(), 10) + "." + string(c.Host)
 	}), nil
 }
@@ -90,8 +90,8 @@ func (a *API) newCertViewer(v *state.View) *certViewer {
 	return &certViewer{api: a, state: v, certs: map[fleet.TenantID]map[fleet.HostName]uint64{}}
 }
 
-func (s *certViewer) view(c fleet.Certificate) client.CertificateView {
-	v := client.CertificateView{
+func (s *certViewer) view(c fleet.Certificate) apiv1.CertificateView {
+	v := apiv1.CertificateView{
 		Certificate: c, Source: orDefault(c.Source, "acme"), KeyType: issuance.KeyType([]byte(c.Chain)), Names: issuance.Names([]byte(c.Chain)),
 	}
 	h, _ := s.state.Host(c.Host)
@@ -170,15 +170,15 @@ func (a *API) certificate(p HostPath) (fleet.Host, fleet.Certificate, error) {
 	return h, c.Certificate, nil
 }
 
-func (a *API) certView(c fleet.Certificate, err error) (*Body[client.CertificateView], error) {
+func (a *API) certView(c fleet.Certificate, err error) (*Body[apiv1.CertificateView], error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Body[client.CertificateView]{Body: a.fullView(c)}, nil
+	return &Body[apiv1.CertificateView]{Body: a.fullView(c)}, nil
 }
 
 // fullView returns the view of a single certificate, including upload warnings.
-func (a *API) fullView(c fleet.Certificate) client.CertificateView {
+func (a *API) fullView(c fleet.Certificate) apiv1.CertificateView {
 	v := a.newCertViewer(a.view()).view(c)
 	if c.IsUploaded() {
 		v.Warnings = issuance.UploadWarnings(c.Chain, nil, a.o.Now())
@@ -186,12 +186,12 @@ func (a *API) fullView(c fleet.Certificate) client.CertificateView {
 	return v
 }
 
-func (a *API) certShow(_ context.Context, in *HostRead) (*Body[client.CertificateView], error) {
+func (a *API) certShow(_ context.Context, in *HostRead) (*Body[apiv1.CertificateView], error) {
 	_, c, err := a.certificate(in.HostPath)
 	return a.certView(c, err)
 }
 
-func (a *API) certRenew(ctx context.Context, in *HostPath) (*Body[client.CertificateView], error) {
+func (a *API) certRenew(ctx context.Context, in *HostPath) (*Body[apiv1.CertificateView], error) {
 	h, c, err := a.certificate(*in)
 	if err != nil {
 		return nil, err
@@ -199,7 +199,7 @@ func (a *API) certRenew(ctx context.Context, in *HostPath) (*Body[client.Certifi
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRenew{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
 }
 
-func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[client.CertificateView], error) {
+func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[apiv1.CertificateView], error) {
 	h, c, err := a.certificate(*in)
 	if err != nil {
 		return nil, err
@@ -210,10 +210,10 @@ func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[client.Certif
 // CertRevokeInput is the request to revoke a certificate.
 type CertRevokeInput struct {
 	HostPath
-	Body client.CertificateRevoke
+	Body apiv1.CertificateRevoke
 }
 
-func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[client.CertificateView], error) {
+func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[apiv1.CertificateView], error) {
 	h, c, err := a.certificate(in.HostPath)
 	if err != nil {
 		return nil, err
@@ -229,11 +229,11 @@ func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[client
 // CertUploadInput is the request to upload a certificate.
 type CertUploadInput struct {
 	HostPath
-	Body client.CertificateUpload
+	Body apiv1.CertificateUpload
 }
 
 // certUpload encrypts the key before proposing it, so that the log, snapshots and backups contain only ciphertext.
-func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[client.CertificateView], error) {
+func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[apiv1.CertificateView], error) {
 	h, err := a.host(in.HostPath)
 	if err != nil {
 		return nil, err
@@ -264,6 +264,6 @@ func (a *API) registerCertBudget() {
 	handle(a, op("cert-budget", http.MethodGet, "/v1/certs/budget", "Get the usage of certificate authority rate limits", operators, fleet.PermHostsRead, fleet.DutyOperating).leaderFirst(), a.certBudget)
 }
 
-func (a *API) certBudget(context.Context, *ReadQuery) (*Body[client.CertBudget], error) {
-	return &Body[client.CertBudget]{Body: a.o.CertBudget()}, nil
+func (a *API) certBudget(context.Context, *ReadQuery) (*Body[apiv1.CertBudget], error) {
+	return &Body[apiv1.CertBudget]{Body: a.o.CertBudget()}, nil
 }

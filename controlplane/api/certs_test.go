@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -58,8 +58,8 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 	f := open(t, 2)
 	f.order()
 	chain, key, keyPEM := newUploadCert(t, "www.acme.example", 10*24*time.Hour)
-	in := client.CertificateUpload{Certificate: keyPEM + chain} // a combined file
-	var c client.CertificateView
+	in := apiv1.CertificateUpload{Certificate: keyPEM + chain} // a combined file
+	var c apiv1.CertificateView
 	// Upload through a follower, then repeat with the same idempotency key.
 	for range 2 {
 		f.at(1, f.operator).with("Idempotency-Key", "k1").call("POST", certPath, in).want(200).into(&c)
@@ -80,7 +80,7 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 
 	// A rejected upload changes nothing and does not echo the key.
 	before := len(f.audit())
-	for want, bad := range map[string]client.CertificateUpload{
+	for want, bad := range map[string]apiv1.CertificateUpload{
 		"does not belong":    {Certificate: chain, Key: func() string { _, _, k := newUploadCert(t, "x.example.com", time.Hour); return k }()},
 		"no certificate":     {Key: keyPEM},
 		"no private key":     {Certificate: chain},
@@ -91,7 +91,7 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 		}
 	}
 	f.op().call("POST", certPath+"/renew", nil).want(409)
-	f.op().with("Edgefleet-Reason", "why").call("POST", certPath+"/revoke", client.CertificateRevoke{}).want(409)
+	f.op().with("Edgefleet-Reason", "why").call("POST", certPath+"/revoke", apiv1.CertificateRevoke{}).want(409)
 	if len(f.audit()) != before {
 		t.Error("a rejected request was audited")
 	}
@@ -135,11 +135,11 @@ func TestCertList_OrdersByExpiry(t *testing.T) {
 		name := fmt.Sprintf("h%d.%s.example", i, of)
 		f.propose(command.HostPut{Put: command.Put{Create: true}, Name: fleet.HostName(name), Tenant: of, Label: fmt.Sprintf("l%d", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
 		chain, _, key := newUploadCert(t, name, time.Duration(40-10*i)*24*time.Hour)
-		f.op().call("POST", "/v1/tenants/"+string(of)+"/hosts/"+name+"/certificate", client.CertificateUpload{Certificate: chain, Key: key}).want(200)
+		f.op().call("POST", "/v1/tenants/"+string(of)+"/hosts/"+name+"/certificate", apiv1.CertificateUpload{Certificate: chain, Key: key}).want(200)
 	}
 	names := func(as testClient, query string) (out []string) {
 		for next := ""; ; {
-			var p client.Page[client.CertificateView]
+			var p apiv1.Page[apiv1.CertificateView]
 			as.call("GET", "/v1/certs?limit=2"+query+"&cursor="+next, nil).want(200).into(&p)
 			for _, c := range p.Items {
 				if c.Chain != "" {
@@ -179,13 +179,13 @@ func TestCert_RenewAndRevoke(t *testing.T) {
 	f.propose(command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{
 		Host: "www.acme.example", Tenant: "acme", Generation: 1, SPKI: "spki", Serial: "a1", Chain: chain, NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour),
 	}}})
-	var c client.CertificateView
+	var c apiv1.CertificateView
 	f.op().with("Edgefleet-Reason", "wrong chain").call("POST", certPath+"/renew", nil).want(200).into(&c)
 	if c.Renewal.Source != fleet.RenewalRequested || c.RenewAt.After(time.Now()) || c.Source != "acme" {
 		t.Errorf("%+v", c)
 	}
-	f.op().call("POST", certPath+"/revoke", client.CertificateRevoke{}).want(422)
-	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke", client.CertificateRevoke{Immediate: true}).want(200).into(&c)
+	f.op().call("POST", certPath+"/revoke", apiv1.CertificateRevoke{}).want(422)
+	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke", apiv1.CertificateRevoke{Immediate: true}).want(200).into(&c)
 	if len(c.Revocations) != 1 || c.Revocations[0].Reason != fleet.RevokeKeyCompromise || c.Revocations[0].State != fleet.RevocationWaiting || c.Revoke != fleet.RevokeKeyCompromise {
 		t.Errorf("%+v", c)
 	}
@@ -205,7 +205,7 @@ func TestHost_CertificatePolicy(t *testing.T) {
 	f.order()
 	const path = "/v1/tenants/acme/hosts/www.acme.example"
 	for _, policy := range []string{"uploaded", "none", "acme"} {
-		var h client.HostView
+		var h apiv1.HostView
 		f.op().with("If-Match", "*").call("PATCH", path, map[string]string{"certificate": policy}).want(200).into(&h)
 		if h.Spec.Certificate.String() != policy {
 			t.Errorf("%q, want %s", h.Spec.Certificate, policy)
@@ -215,7 +215,7 @@ func TestHost_CertificatePolicy(t *testing.T) {
 	if orders := f.members[0].state.Read().OrdersOf("www.acme.example"); len(orders) != 0 {
 		t.Error("the pending order was not canceled")
 	}
-	var h client.HostView
+	var h apiv1.HostView
 	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate": "uploaded"}).want(201).into(&h)
 	if h.Spec.Certificate != fleet.CertificateUploaded {
 		t.Errorf("%+v", h.Spec)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 )
 
 // testClient calls a member with a given identity.
@@ -64,7 +64,7 @@ type response struct {
 	status int
 	header http.Header
 	body   []byte
-	client.Problem
+	apiv1.Problem
 }
 
 // call sends a request. A string or io.Reader body is sent as is, and anything else as JSON.

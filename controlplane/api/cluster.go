@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -43,12 +43,12 @@ type ClusterQuery struct {
 	Health bool `query:"health" doc:"Include the health of every member. An unreachable member delays the response by one second."`
 }
 
-func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[client.ClusterStatus], error) {
+func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[apiv1.ClusterStatus], error) {
 	v := a.view()
 	rec, _ := v.Cluster()
 	term, index := a.o.Consensus.Status()
 	leader, _ := a.o.Consensus.Leader()
-	s := client.ClusterStatus{Cluster: rec.Cluster, Member: a.o.Member, Leader: leader, Term: term, Index: index, Applied: v.Index()}
+	s := apiv1.ClusterStatus{Cluster: rec.Cluster, Member: a.o.Member, Leader: leader, Term: term, Index: index, Applied: v.Index()}
 	s.Format, s.OlderMembers = command.Common(v.Members())
 	members, err := a.memberStatus(v.Members(), leader)
 	if err != nil {
@@ -62,23 +62,23 @@ func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[client
 			return nil, err
 		}
 	}
-	return &Body[client.ClusterStatus]{Body: s}, nil
+	return &Body[apiv1.ClusterStatus]{Body: s}, nil
 }
 
-func (a *API) clusterChecks(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Check]], error) {
-	return &Body[client.Page[fleet.Check]]{Body: client.Page[fleet.Check]{Items: a.o.Checks(ctx)}}, nil
+func (a *API) clusterChecks(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Check]], error) {
+	return &Body[apiv1.Page[fleet.Check]]{Body: apiv1.Page[fleet.Check]{Items: a.o.Checks(ctx)}}, nil
 }
 
-func (a *API) whoami(ctx context.Context, _ *ReadQuery) (*Body[client.Whoami], error) {
+func (a *API) whoami(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Whoami], error) {
 	t := callerOf(ctx).token
-	w := client.Whoami{Token: t, Party: t.Party(), Permissions: a.permissions(t).List()}
+	w := apiv1.Whoami{Token: t, Party: t.Party(), Permissions: a.permissions(t).List()}
 	if u, ok := a.view().User(t.Owner); ok {
 		w.User = &u
 	}
-	return &Body[client.Whoami]{Body: w}, nil
+	return &Body[apiv1.Whoami]{Body: w}, nil
 }
 
-func (a *API) joinTokenCreate(ctx context.Context, in *Input[client.JoinTokenCreate]) (*Body[client.JoinTokenCreated], error) {
+func (a *API) joinTokenCreate(ctx context.Context, in *Input[apiv1.JoinTokenCreate]) (*Body[apiv1.JoinTokenCreated], error) {
 	ttl := maxJoinTokenTTL
 	if in.Body.TTL != "" {
 		d, err := time.ParseDuration(in.Body.TTL)
@@ -115,7 +115,7 @@ func (a *API) joinTokenCreate(ctx context.Context, in *Input[client.JoinTokenCre
 		return nil, err
 	}
 	text := strings.Join([]string{prefix, string(t.ID), secret, a.o.Keys.APICA.Fingerprint()}, ".")
-	return &Body[client.JoinTokenCreated]{Body: client.JoinTokenCreated{JoinToken: created, Secret: text}}, nil
+	return &Body[apiv1.JoinTokenCreated]{Body: apiv1.JoinTokenCreated{JoinToken: created, Secret: text}}, nil
 }
 
 func orDefault[T ~string](v, def T) T {
@@ -157,7 +157,7 @@ func (a *API) checkClock(sent time.Time) error {
 	return nil
 }
 
-func (a *API) memberJoin(ctx context.Context, in *Input[client.MemberJoin]) (*Body[client.MemberJoined], error) {
+func (a *API) memberJoin(ctx context.Context, in *Input[apiv1.MemberJoin]) (*Body[apiv1.MemberJoined], error) {
 	c := callerOf(ctx)
 	rec, err := a.checkJoinToken(in.Body.Token, memberTokenPrefix, fleet.JoinMember, c.source)
 	if err != nil {
@@ -205,7 +205,7 @@ func (a *API) memberJoin(ctx context.Context, in *Input[client.MemberJoin]) (*Bo
 	if _, err := propose[fleet.Member](ctx, a, command.MemberJoin{Token: rec.ID, Member: m}); err != nil {
 		return nil, err
 	}
-	return &Body[client.MemberJoined]{Body: client.MemberJoined{
+	return &Body[apiv1.MemberJoined]{Body: apiv1.MemberJoined{
 		Cluster: cluster.Cluster, Certificate: string(cert),
 		APICertificate: string(mtls.ServerChain(apiCert, []byte(cluster.APICA))), Members: a.view().Members(),
 	}}, nil
@@ -301,7 +301,7 @@ func (a *API) registerMembers() {
 }
 
 // leaderTransfer runs on the leader. It commits the audit entry before transferring leadership.
-func (a *API) leaderTransfer(ctx context.Context, in *Input[client.LeaderTransfer]) (*Body[client.LeaderTransferred], error) {
+func (a *API) leaderTransfer(ctx context.Context, in *Input[apiv1.LeaderTransfer]) (*Body[apiv1.LeaderTransferred], error) {
 	from, to := a.o.Member, in.Body.To
 	if to != "" {
 		if err := a.checkSuccessor(to); err != nil {
@@ -322,7 +322,7 @@ func (a *API) leaderTransfer(ctx context.Context, in *Input[client.LeaderTransfe
 	if leader == "" {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "", "member %s stepped down, but the new leader is not known yet: see 'fleetctl cluster status'", from)
 	}
-	return &Body[client.LeaderTransferred]{Body: client.LeaderTransferred{From: from, Leader: leader}}, nil
+	return &Body[apiv1.LeaderTransferred]{Body: apiv1.LeaderTransferred{From: from, Leader: leader}}, nil
 }
 
 // checkSuccessor rejects a member that cannot lead, before the transfer is audited.
@@ -339,29 +339,29 @@ func (a *API) checkSuccessor(to fleet.MemberID) error {
 	return nil
 }
 
-func (a *API) memberStats(context.Context, *struct{}) (*Body[client.RaftStats], error) {
-	return &Body[client.RaftStats]{Body: a.o.OwnStats()}, nil
+func (a *API) memberStats(context.Context, *struct{}) (*Body[apiv1.RaftStats], error) {
+	return &Body[apiv1.RaftStats]{Body: a.o.OwnStats()}, nil
 }
 
-func (a *API) memberList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[client.MemberStatus]], error) {
+func (a *API) memberList(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.MemberStatus]], error) {
 	leader, _ := a.o.Consensus.Leader()
 	members, err := a.memberStatus(a.view().Members(), leader)
 	if err != nil {
 		return nil, err
 	}
 	a.fillHealth(ctx, members)
-	return &Body[client.Page[client.MemberStatus]]{Body: client.Page[client.MemberStatus]{Items: members}}, nil
+	return &Body[apiv1.Page[apiv1.MemberStatus]]{Body: apiv1.Page[apiv1.MemberStatus]{Items: members}}, nil
 }
 
 // memberStatus returns the Raft role of each member.
-func (a *API) memberStatus(members []fleet.Member, leader fleet.MemberID) ([]client.MemberStatus, error) {
+func (a *API) memberStatus(members []fleet.Member, leader fleet.MemberID) ([]apiv1.MemberStatus, error) {
 	suffrage, err := a.o.Consensus.Suffrage()
 	if err != nil {
 		return nil, err
 	}
-	out := make([]client.MemberStatus, 0, len(members))
+	out := make([]apiv1.MemberStatus, 0, len(members))
 	for _, m := range members {
-		st := client.MemberStatus{Member: m, Suffrage: suffrage[m.ID], Leader: m.ID == leader}
+		st := apiv1.MemberStatus{Member: m, Suffrage: suffrage[m.ID], Leader: m.ID == leader}
 		if st.Suffrage == "" {
 			st.Suffrage = "joining"
 		}
@@ -371,23 +371,23 @@ func (a *API) memberStatus(members []fleet.Member, leader fleet.MemberID) ([]cli
 }
 
 // fillHealth queries every member and sets its Health.
-func (a *API) fillHealth(ctx context.Context, members []client.MemberStatus) {
+func (a *API) fillHealth(ctx context.Context, members []apiv1.MemberStatus) {
 	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
-	stats, errs := make([]client.RaftStats, len(members)), make([]error, len(members))
+	stats, errs := make([]apiv1.RaftStats, len(members)), make([]error, len(members))
 	var wg sync.WaitGroup
 	for i, m := range members {
 		wg.Go(func() { stats[i], errs[i] = a.o.Stats(ctx, m.Member) })
 	}
 	wg.Wait()
-	var last client.RaftStats
+	var last apiv1.RaftStats
 	for _, s := range stats {
 		if s.State == "leader" && s.Term >= last.Term {
 			last = s
 		}
 	}
 	for i := range members {
-		h := &client.MemberHealth{Detail: a.o.HealthThresholds.check(stats[i], last, errs[i])}
+		h := &apiv1.MemberHealth{Detail: a.o.HealthThresholds.check(stats[i], last, errs[i])}
 		h.Healthy = h.Detail == ""
 		if errs[i] == nil {
 			h.Stats = &stats[i]
@@ -398,7 +398,7 @@ func (a *API) fillHealth(ctx context.Context, members []client.MemberStatus) {
 }
 
 // check returns the reason why a member is unhealthy, or "".
-func (h HealthThresholds) check(s, leader client.RaftStats, err error) string {
+func (h HealthThresholds) check(s, leader apiv1.RaftStats, err error) string {
 	switch {
 	case err != nil:
 		return err.Error()

@@ -5,12 +5,12 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 )
 
 func TestStaleRead_Freshness(t *testing.T) {
 	f := open(t, 2)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	ms := func(n int64) *int64 { return &n }
 	for name, tt := range map[string]struct {
 		member        int
@@ -59,7 +59,7 @@ func TestStaleRead_LaggingIndex(t *testing.T) {
 	}
 	before := index()
 	f.lag(1, true)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	if now := index(); now != before {
 		t.Errorf("want index %s while lagging, got %s", before, now)
 	}

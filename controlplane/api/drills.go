@@ -10,7 +10,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -24,12 +24,12 @@ func (a *API) registerDrills() {
 	handle(a, op("drill-update", http.MethodPatch, "/v1/drills/{id}", "Record a drill's marker or result", operators, fleet.PermClusterOperate, fleet.DutyContinuity).withRevision().changes(command.TypeDrillPut), a.drillUpdate)
 }
 
-func (a *API) drillList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Drill]], error) {
+func (a *API) drillList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Drill]], error) {
 	items := a.view().Drills()
 	if items == nil {
 		items = []fleet.Drill{}
 	}
-	return &Body[client.Page[fleet.Drill]]{Body: client.Page[fleet.Drill]{Items: items}}, nil
+	return &Body[apiv1.Page[fleet.Drill]]{Body: apiv1.Page[fleet.Drill]{Items: items}}, nil
 }
 
 func (a *API) drillShow(_ context.Context, in *IDRead) (*Body[fleet.Drill], error) {
@@ -40,7 +40,7 @@ func (a *API) drillShow(_ context.Context, in *IDRead) (*Body[fleet.Drill], erro
 	return &Body[fleet.Drill]{Body: d}, nil
 }
 
-func (a *API) drillBegin(ctx context.Context, in *Input[client.DrillCreate]) (*Body[fleet.Drill], error) {
+func (a *API) drillBegin(ctx context.Context, in *Input[apiv1.DrillCreate]) (*Body[fleet.Drill], error) {
 	if err := a.checkQuorumLoss(in.Body); err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (a *API) drillBegin(ctx context.Context, in *Input[client.DrillCreate]) (*B
 }
 
 // checkQuorumLoss rejects a drill that would lose quorum, unless LoseMajority is set.
-func (a *API) checkQuorumLoss(in client.DrillCreate) error {
+func (a *API) checkQuorumLoss(in apiv1.DrillCreate) error {
 	if in.Kind == fleet.DrillRestore {
 		if in.LoseMajority {
 			return fleet.Invalid("lose_majority", "a restore drill stops no members: omit lose_majority")
@@ -81,7 +81,7 @@ func (a *API) checkQuorumLoss(in client.DrillCreate) error {
 // DrillUpdateInput is the request to update a drill.
 type DrillUpdateInput struct {
 	IDPath
-	Body client.DrillUpdate
+	Body apiv1.DrillUpdate
 }
 
 func (a *API) drillUpdate(ctx context.Context, in *DrillUpdateInput) (*Body[fleet.Drill], error) {
@@ -125,7 +125,7 @@ func (a *API) registerCrash() {
 // CrashInput identifies the member to kill and the drill.
 type CrashInput struct {
 	IDPath
-	Body client.MemberCrash
+	Body apiv1.MemberCrash
 }
 
 func (a *API) checkCrash(ctx context.Context, in *CrashInput) error {

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -14,14 +14,14 @@ import (
 func (f *fixture) drill(kind fleet.DrillKind, target string) fleet.Drill {
 	f.t.Helper()
 	var d fleet.Drill
-	f.op().call("POST", "/v1/drills", client.DrillCreate{Kind: kind, Target: target, LoseMajority: kind != fleet.DrillRestore}).want(201).into(&d)
+	f.op().call("POST", "/v1/drills", apiv1.DrillCreate{Kind: kind, Target: target, LoseMajority: kind != fleet.DrillRestore}).want(201).into(&d)
 	return d
 }
 
 func TestMemberCrash_RequiresDrill(t *testing.T) {
 	f := open(t, 3)
 	crash := func(i int, id string, d string, check bool) response {
-		return f.at(i, f.operator).call("POST", "/v1/cluster/members/"+id+"/crash", client.MemberCrash{Drill: d, Check: check})
+		return f.at(i, f.operator).call("POST", "/v1/cluster/members/"+id+"/crash", apiv1.MemberCrash{Drill: d, Check: check})
 	}
 	running := f.drill(fleet.DrillRegionLoss, "m1,m2")
 	other := f.drill(fleet.DrillLeaderLoss, "m3")
@@ -29,7 +29,7 @@ func TestMemberCrash_RequiresDrill(t *testing.T) {
 	var ended fleet.Drill
 	done := f.drill(fleet.DrillLeaderLoss, "m2")
 	done.State = fleet.DrillPassed
-	f.op().with("If-Match", strconv.Quote(strconv.FormatUint(done.Revision, 10))).call("PATCH", "/v1/drills/"+done.ID, client.DrillUpdate{Drill: done}).want(200).into(&ended)
+	f.op().with("If-Match", strconv.Quote(strconv.FormatUint(done.Revision, 10))).call("PATCH", "/v1/drills/"+done.ID, apiv1.DrillUpdate{Drill: done}).want(200).into(&ended)
 	if ended.EndedAt.IsZero() {
 		t.Errorf("finished drill has no end time: %+v", ended)
 	}
@@ -56,10 +56,10 @@ func TestMemberCrash_RequiresDrill(t *testing.T) {
 		}
 	}
 	crash(1, "m2", running.ID, true).want(200)
-	var tenant client.TokenCreated
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
-	f.op().call("POST", "/v1/tenants/acme/tokens", client.TokenCreate{}).want(201).into(&tenant)
-	f.at(1, tenant.Secret).call("POST", "/v1/cluster/members/m2/crash", client.MemberCrash{Drill: running.ID}).want(403)
+	var tenant apiv1.TokenCreated
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants/acme/tokens", apiv1.TokenCreate{}).want(201).into(&tenant)
+	f.at(1, tenant.Secret).call("POST", "/v1/cluster/members/m2/crash", apiv1.MemberCrash{Drill: running.ID}).want(403)
 	for i, m := range f.members {
 		if n := m.crashes.Load(); n != 0 {
 			t.Errorf("m%d was killed %d times", i+1, n)
@@ -81,16 +81,16 @@ func TestMemberCrash_RequiresDrill(t *testing.T) {
 func TestDrillStart_QuorumLoss(t *testing.T) {
 	f := open(t, 3)
 	for name, tt := range map[string]struct {
-		in     client.DrillCreate
+		in     apiv1.DrillCreate
 		status int
 		field  string
 	}{
-		"one of three members":            {client.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m2"}, 201, ""},
-		"two of three":                    {client.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2"}, 409, "target"},
-		"two of three with lose_majority": {client.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2", LoseMajority: true}, 201, ""},
-		"unknown members":                 {client.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m8,m9,m10"}, 201, ""},
-		"restore":                         {client.DrillCreate{Kind: fleet.DrillRestore, Target: "m1,m2,m3"}, 201, ""},
-		"restore with lose_majority":      {client.DrillCreate{Kind: fleet.DrillRestore, LoseMajority: true}, 422, "lose_majority"},
+		"one of three members":            {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m2"}, 201, ""},
+		"two of three":                    {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2"}, 409, "target"},
+		"two of three with lose_majority": {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2", LoseMajority: true}, 201, ""},
+		"unknown members":                 {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m8,m9,m10"}, 201, ""},
+		"restore":                         {apiv1.DrillCreate{Kind: fleet.DrillRestore, Target: "m1,m2,m3"}, 201, ""},
+		"restore with lose_majority":      {apiv1.DrillCreate{Kind: fleet.DrillRestore, LoseMajority: true}, 422, "lose_majority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := f.op().call("POST", "/v1/drills", tt.in).want(tt.status); got.Field != tt.field {
@@ -99,5 +99,5 @@ func TestDrillStart_QuorumLoss(t *testing.T) {
 		})
 	}
 	alone := open(t, 1)
-	alone.op().call("POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1"}).want(409)
+	alone.op().call("POST", "/v1/drills", apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1"}).want(409)
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -219,10 +219,10 @@ func TestRenew_MixedVersions(t *testing.T) {
 
 func TestMemberJoin_RejectsOldFormat(t *testing.T) {
 	f := open(t, 1)
-	var tok client.JoinTokenCreated
-	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember}).want(201).into(&tok)
+	var tok apiv1.JoinTokenCreated
+	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember}).want(201).into(&tok)
 	m := fleet.Member{ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5"}
-	in := client.MemberJoin{Token: tok.Secret, Member: m, CSR: csr(t), APICSR: csr(t), Sent: time.Now().UTC()}
+	in := apiv1.MemberJoin{Token: tok.Secret, Member: m, CSR: csr(t), APICSR: csr(t), Sent: time.Now().UTC()}
 	if got := f.at(0, "").call("POST", "/v1/cluster/join", in).want(409); !strings.Contains(got.Detail, "install the release that the other members run") {
 		t.Errorf("got %s", got.body)
 	}

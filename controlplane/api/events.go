@@ -15,7 +15,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -43,7 +43,7 @@ type EventQuery struct {
 	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of events per page."`
 }
 
-func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[client.Page[fleet.Event]], error) {
+func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[apiv1.Page[fleet.Event]], error) {
 	p, err := a.o.Events.Query(ctx, events.Query{
 		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Status: fleet.BlockStatus(in.Status),
 		Since: in.Since, Until: in.Until, Attack: fleet.AttackID(in.Attack), Cursor: in.Cursor, Limit: in.Limit,
@@ -51,11 +51,11 @@ func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[client.Page[
 	if err != nil {
 		return nil, err
 	}
-	out := client.Page[fleet.Event]{Items: p.Events, Next: p.Next}
+	out := apiv1.Page[fleet.Event]{Items: p.Events, Next: p.Next}
 	if out.Items == nil {
 		out.Items = []fleet.Event{}
 	}
-	return &Body[client.Page[fleet.Event]]{Body: out}, nil
+	return &Body[apiv1.Page[fleet.Event]]{Body: out}, nil
 }
 
 // EventPath identifies an event.
@@ -85,11 +85,11 @@ type AttackQuery struct {
 	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of attacks per page."`
 }
 
-func (a *API) attackList(ctx context.Context, in *AttackQuery) (*Body[client.Page[fleet.Attack]], error) {
+func (a *API) attackList(ctx context.Context, in *AttackQuery) (*Body[apiv1.Page[fleet.Attack]], error) {
 	p, err := a.o.Events.Attacks(ctx, events.AttackQuery{
 		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Since: in.Since, Until: in.Until, Cursor: in.Cursor, Limit: in.Limit,
 	})
-	return &Body[client.Page[fleet.Attack]]{Body: client.Page[fleet.Attack]{Items: p.Attacks, Next: p.Next}}, err
+	return &Body[apiv1.Page[fleet.Attack]]{Body: apiv1.Page[fleet.Attack]{Items: p.Attacks, Next: p.Next}}, err
 }
 
 // AttackPath identifies an attack.
@@ -168,13 +168,13 @@ func (in *AggregateQuery) aggregation() (events.Aggregation, error) {
 	return a, nil
 }
 
-func (a *API) eventQuery(ctx context.Context, in *AggregateQuery) (*Body[client.Page[map[string]any]], error) {
+func (a *API) eventQuery(ctx context.Context, in *AggregateQuery) (*Body[apiv1.Page[map[string]any]], error) {
 	q, err := in.aggregation()
 	if err != nil {
 		return nil, err
 	}
 	p, err := a.o.Events.Aggregate(ctx, q)
-	return &Body[client.Page[map[string]any]]{Body: client.Page[map[string]any]{Items: p.Rows, Next: p.Next}}, err
+	return &Body[apiv1.Page[map[string]any]]{Body: apiv1.Page[map[string]any]{Items: p.Rows, Next: p.Next}}, err
 }
 
 // ExportQuery filters an event export.
@@ -300,7 +300,7 @@ type LedgerQuery struct {
 	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of ledger entries per page."`
 }
 
-func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[client.Page[fleet.EventLedger]], error) {
+func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[apiv1.Page[fleet.EventLedger]], error) {
 	tenant, err := tenantFilter(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
@@ -331,9 +331,9 @@ type WatermarkQuery struct {
 	Boot string `query:"boot" maxLength:"63" doc:"Boot ID of the last item on the previous page."`
 }
 
-func (a *API) eventWatermarks(ctx context.Context, in *WatermarkQuery) (*Body[client.Page[events.BootWatermark]], error) {
+func (a *API) eventWatermarks(ctx context.Context, in *WatermarkQuery) (*Body[apiv1.Page[events.BootWatermark]], error) {
 	page, err := a.o.Events.Watermarks(ctx, events.BootWatermark{Node: fleet.NodeID(in.Node), Boot: in.Boot})
-	return &Body[client.Page[events.BootWatermark]]{Body: client.Page[events.BootWatermark]{Items: page}}, err
+	return &Body[apiv1.Page[events.BootWatermark]]{Body: apiv1.Page[events.BootWatermark]{Items: page}}, err
 }
 
 // EventRangeQuery selects a range of events.

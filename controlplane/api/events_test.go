@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -23,7 +23,7 @@ func TestAttacks_ListAndFilterEvents(t *testing.T) {
 	for seq := range uint64(3) {
 		f.putEvent(eventAt(seq+1, now.Add(-time.Duration(seq)*time.Minute)), 0)
 	}
-	var list client.Page[fleet.Attack]
+	var list apiv1.Page[fleet.Attack]
 	f.at(0, red).call("GET", "/v1/tenants/red/attacks", nil).want(200).into(&list)
 	if len(list.Items) != 1 || list.Items[0].Hits != 3 || list.Items[0].Tenant != "red" {
 		t.Fatalf("%+v", list)
@@ -34,7 +34,7 @@ func TestAttacks_ListAndFilterEvents(t *testing.T) {
 	if one != list.Items[0] {
 		t.Errorf("%+v", one)
 	}
-	var hits client.Page[fleet.Event]
+	var hits apiv1.Page[fleet.Event]
 	f.at(0, red).call("GET", "/v1/tenants/red/events?attack="+string(one.ID), nil).want(200).into(&hits)
 	if len(hits.Items) != 3 {
 		t.Errorf("%d hits", len(hits.Items))
@@ -60,13 +60,13 @@ func TestEventQuery_Aggregates(t *testing.T) {
 	query := func(token, tenant string, q url.Values) response {
 		return f.at(0, token).call("GET", "/v1/tenants/"+tenant+"/events:query?"+q.Encode(), nil)
 	}
-	var got client.Page[map[string]any]
+	var got apiv1.Page[map[string]any]
 	query(red, "red", url.Values{"group_by": {"path"}, "select": {"count,blocked"}, "where": {"path:in:/a,b", "path:in:/c:d", "type:eq:sqli"}, "order_by": {"-count,path"}, "limit": {"1"}}).want(200).into(&got)
 	if diff := cmp.Diff([]map[string]any{{"path": "/a,b", "count": 3.0, "blocked": 3.0}}, got.Items); diff != "" || got.Next == "" {
 		t.Errorf("%s, next %q", diff, got.Next)
 	}
 	query(blue, "red", nil).want(404)
-	var none client.Page[map[string]any]
+	var none apiv1.Page[map[string]any]
 	query(blue, "blue", url.Values{"where": {"path:in:/c:d"}}).want(200).into(&none)
 	if len(none.Items) != 0 {
 		t.Errorf("another tenant's events are counted: %v", none.Items)
@@ -142,7 +142,7 @@ func TestEventLedger(t *testing.T) {
 	const path = "/v1/events/ledger"
 	read := func(token, query string) []fleet.EventLedger {
 		t.Helper()
-		var p client.Page[fleet.EventLedger]
+		var p apiv1.Page[fleet.EventLedger]
 		f.at(0, token).call("GET", path+query, nil).want(200).into(&p)
 		return p.Items
 	}
@@ -155,7 +155,7 @@ func TestEventLedger(t *testing.T) {
 	var all []fleet.EventLedger
 	cursor := ""
 	for range 4 {
-		var p client.Page[fleet.EventLedger]
+		var p apiv1.Page[fleet.EventLedger]
 		f.op().call("GET", path+"?limit=1&cursor="+cursor, nil).want(200).into(&p)
 		all, cursor = append(all, p.Items...), p.Next
 	}
@@ -178,7 +178,7 @@ func TestEventPeers_MembersOnly(t *testing.T) {
 	}
 	const inventory, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
 	member := f.at(0, "", f.memberCert("m2"))
-	var boots client.Page[events.BootWatermark]
+	var boots apiv1.Page[events.BootWatermark]
 	member.call("GET", inventory, nil).want(200).into(&boots)
 	if len(boots.Items) != 1 || boots.Items[0].Node != "n1" || boots.Items[0].Through != 3 {
 		t.Errorf("%+v", boots)

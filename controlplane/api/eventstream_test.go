@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/controlplane/events/storetest"
@@ -227,7 +228,7 @@ func TestEventList(t *testing.T) {
 	a := f.at(0, red)
 	var seen []fleet.EventID
 	for path, pages := "/v1/tenants/red/events?limit=2", 0; ; pages++ {
-		var p client.Page[fleet.Event]
+		var p apiv1.Page[fleet.Event]
 		a.call("GET", path, nil).want(200).into(&p)
 		for _, e := range p.Items {
 			seen = append(seen, e.ID)
@@ -246,7 +247,7 @@ func TestEventList(t *testing.T) {
 		"": 5, "host=" + string(evs[0].Host): 5, "host=other.example.com": 0, "type=" + string(evs[0].Type): 5, "type=xyz": 0,
 		"since=" + evs[2].Time.Format(time.RFC3339Nano): 3, "until=" + evs[2].Time.Format(time.RFC3339Nano): 2,
 	} {
-		var p client.Page[fleet.Event]
+		var p apiv1.Page[fleet.Event]
 		if a.call("GET", "/v1/tenants/red/events?"+query, nil).want(200).into(&p); len(p.Items) != want || p.Items == nil {
 			t.Errorf("%s: %d events, want %d", query, len(p.Items), want)
 		}

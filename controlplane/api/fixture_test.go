@@ -20,9 +20,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
@@ -205,13 +205,13 @@ func (r *replica) TransferLeadership(_ context.Context, to fleet.MemberID) error
 }
 
 // stats returns the replica's Raft role and configured last contact.
-func (r *replica) stats() client.RaftStats {
+func (r *replica) stats() apiv1.RaftStats {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	if r.log.leader == r.id {
-		return client.RaftStats{Member: r.id, State: "leader"}
+		return apiv1.RaftStats{Member: r.id, State: "leader"}
 	}
-	return client.RaftStats{Member: r.id, State: "follower", LastContactMS: r.lastContactMS}
+	return apiv1.RaftStats{Member: r.id, State: "follower", LastContactMS: r.lastContactMS}
 }
 
 // cutOff sets a member's time since leader contact in milliseconds. nil means never.
@@ -337,11 +337,11 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		},
 		Uninspected: func(fleet.Host) fleet.Uninspected { return f.uninspected },
 		Checks:      func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
-		CertBudget: func() client.CertBudget {
-			return client.CertBudget{CAs: []client.CABudget{{Directory: "https://ca.example/dir", State: "ok"}}}
+		CertBudget: func() apiv1.CertBudget {
+			return apiv1.CertBudget{CAs: []apiv1.CABudget{{Directory: "https://ca.example/dir", State: "ok"}}}
 		},
-		Zone: func() client.Zone {
-			return client.Zone{Member: id, NameServers: []client.ZoneNameServer{}, Sets: []fleet.DNSSet{}}
+		Zone: func() apiv1.Zone {
+			return apiv1.Zone{Member: id, NameServers: []apiv1.ZoneNameServer{}, Sets: []fleet.DNSSet{}}
 		}, Backups: func() fleet.BackupStatus { return fleet.BackupStatus{Member: id, Retained: []fleet.Backup{}} },
 		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // drills are disabled on m3
 		PointsToEdge: func(context.Context, fleet.Host) (bool, error) {
@@ -353,12 +353,12 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		ReservedNames: []fleet.HostName{"vendor.example"},
 		Recheck:       func(fleet.HostName) {},
 		OwnStats:      r.stats,
-		Stats: func(_ context.Context, m fleet.Member) (client.RaftStats, error) {
+		Stats: func(_ context.Context, m fleet.Member) (apiv1.RaftStats, error) {
 			has, err := f.kek.Names(), error(nil)
 			if override := f.memberKEKs.Load(); override != nil {
 				has, err = (*override)(m.ID)
 			}
-			return client.RaftStats{Member: m.ID, State: "leader", KEKs: has}, err
+			return apiv1.RaftStats{Member: m.ID, State: "leader", KEKs: has}, err
 		},
 		Forward:   &http.Transport{TLSClientConfig: f.tls(&cert), ForceAttemptHTTP2: true},
 		ClientCAs: ca, Telemetry: tel, Now: time.Now,
@@ -431,9 +431,9 @@ func (f *fixture) tls(cert *tls.Certificate) *tls.Config {
 // tenant creates a tenant and returns a token for it.
 func (f *fixture) tenant(id fleet.TenantID, form fleet.Form) (token string) {
 	f.t.Helper()
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: id, Form: form}).want(201)
-	var created client.TokenCreated
-	f.op().call("POST", "/v1/tenants/"+string(id)+"/tokens", client.TokenCreate{}).want(201).into(&created)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: id, Form: form}).want(201)
+	var created apiv1.TokenCreated
+	f.op().call("POST", "/v1/tenants/"+string(id)+"/tokens", apiv1.TokenCreate{}).want(201).into(&created)
 	return created.Secret
 }
 

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -23,7 +23,7 @@ func TestForward_RetriesUnproposedRequest(t *testing.T) {
 				}
 				return nil
 			}
-			f.at(at, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(http.StatusCreated)
+			f.at(at, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(http.StatusCreated)
 			f.at(at, f.operator).call("GET", "/v1/tenants/acme", nil).want(http.StatusOK)
 		})
 	}
@@ -37,7 +37,7 @@ func TestForward_NoRetryOnUnknownOutcome(t *testing.T) {
 		f.log.leader = "m2"
 		return fmt.Errorf("apply: %w: leadership was lost", fleet.ErrUnavailable)
 	}
-	f.at(0, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(http.StatusServiceUnavailable)
+	f.at(0, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(http.StatusServiceUnavailable)
 	if proposed != 1 {
 		t.Errorf("proposed %d times", proposed)
 	}
@@ -74,12 +74,12 @@ func TestForward_DeposedLeaderDoesNotReject(t *testing.T) {
 	}
 	f.lag(0, true)
 	f.lead("m2")
-	f.at(1, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "new"}).want(http.StatusCreated)
-	var created client.TokenCreated
-	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}).want(http.StatusCreated).into(&created)
+	f.at(1, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "new"}).want(http.StatusCreated)
+	var created apiv1.TokenCreated
+	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", apiv1.TokenCreate{}).want(http.StatusCreated).into(&created)
 	host := map[string]any{"name": "a.example.com", "origin": "https://origin.example.com"}
 	for name, call := range map[string]func() response{
-		"create token for unknown tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}) },
+		"create token for unknown tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", apiv1.TokenCreate{}) },
 		"update unknown tenant":           func() response { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
 		"unknown token":                   func() response { return f.at(0, created.Secret).call("POST", "/v1/tenants/new/hosts", host) },
 	} {
@@ -97,7 +97,7 @@ func TestForward_NewLeaderCatchesUp(t *testing.T) {
 	f := open(t, 2)
 	f.lag(0, true)
 	f.lead("m2")
-	f.at(1, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(http.StatusCreated)
+	f.at(1, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(http.StatusCreated)
 	f.lead("m1")
 	f.log.settled = func(id fleet.MemberID) error {
 		for _, m := range f.log.members {
@@ -108,5 +108,5 @@ func TestForward_NewLeaderCatchesUp(t *testing.T) {
 		}
 		return nil
 	}
-	f.op().call("POST", "/v1/tenants/acme/tokens", client.TokenCreate{}).want(http.StatusCreated)
+	f.op().call("POST", "/v1/tenants/acme/tokens", apiv1.TokenCreate{}).want(http.StatusCreated)
 }

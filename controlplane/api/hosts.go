@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -57,11 +57,11 @@ func (a *API) host(p HostPath) (fleet.Host, error) {
 	return h, err
 }
 
-func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
+func (a *API) hostView(h fleet.Host) *Body[apiv1.HostView] {
 	v := a.view()
 	cluster, _ := v.Cluster()
 	_, waiting, _ := v.TenantHost(h.Tenant, h.Name)
-	view := client.HostView{
+	view := apiv1.HostView{
 		Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed),
 		Contested: waiting && h.Unproven() || v.Contested(h),
 		Change:    changeStatus(v, h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) }),
@@ -70,11 +70,11 @@ func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
 		resolved, _ := v.HostOrigins(h.Name)
 		view.Services, view.Uninspected = resolved.Services, a.uninspected(h)
 	}
-	return &Body[client.HostView]{Body: view}
+	return &Body[apiv1.HostView]{Body: view}
 }
 
 // uninspected returns the host's recent requests that got no inspection slot, or nil if there were none.
-func (a *API) uninspected(h fleet.Host) *client.UninspectedView {
+func (a *API) uninspected(h fleet.Host) *apiv1.UninspectedView {
 	if a.o.Uninspected == nil {
 		return nil
 	}
@@ -82,10 +82,10 @@ func (a *API) uninspected(h fleet.Host) *client.UninspectedView {
 	if counts.Forwarded == 0 && counts.Rejected == 0 {
 		return nil
 	}
-	return &client.UninspectedView{Uninspected: counts, Advice: counts.Advice(h)}
+	return &apiv1.UninspectedView{Uninspected: counts, Advice: counts.Advice(h)}
 }
 
-func (a *API) hostList(_ context.Context, in *TenantList) (*Body[client.Page[fleet.Host]], error) {
+func (a *API) hostList(_ context.Context, in *TenantList) (*Body[apiv1.Page[fleet.Host]], error) {
 	v := a.view()
 	claims := slices.DeleteFunc(v.ClaimsOf(in.tenant()), func(h fleet.Host) bool { return string(h.Name) <= in.Cursor })
 	hosts := append(v.HostsAfter(in.tenant(), in.Cursor, in.Limit+1), claims...)
@@ -93,7 +93,7 @@ func (a *API) hostList(_ context.Context, in *TenantList) (*Body[client.Page[fle
 	return page(hosts, in.Limit, func(h fleet.Host) string { return string(h.Name) }), nil
 }
 
-func (a *API) hostShow(_ context.Context, in *HostRead) (*Body[client.HostView], error) {
+func (a *API) hostShow(_ context.Context, in *HostRead) (*Body[apiv1.HostView], error) {
 	h, _, err := a.hostOrClaim(in.HostPath)
 	if err != nil {
 		return nil, err
@@ -104,10 +104,10 @@ func (a *API) hostShow(_ context.Context, in *HostRead) (*Body[client.HostView],
 // HostCreateInput is the request to create a host.
 type HostCreateInput struct {
 	TenantPath
-	Body client.HostCreate
+	Body apiv1.HostCreate
 }
 
-func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[client.HostView], error) {
+func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[apiv1.HostView], error) {
 	name, err := hostname.Canonical(in.Body.Name)
 	if err != nil {
 		return nil, err
@@ -143,10 +143,10 @@ func newLabel() string {
 // HostUpdateInput is the request to update a host.
 type HostUpdateInput struct {
 	HostPath
-	Body client.HostUpdate
+	Body apiv1.HostUpdate
 }
 
-func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client.HostView], error) {
+func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[apiv1.HostView], error) {
 	h, err := retryOnConflict(ctx, func() (fleet.Host, error) {
 		h, _, err := a.hostOrClaim(in.HostPath)
 		if err != nil {
@@ -174,7 +174,7 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client
 	return a.hostView(h), nil
 }
 
-func (a *API) hostCheck(_ context.Context, in *HostPath) (*Body[client.HostView], error) {
+func (a *API) hostCheck(_ context.Context, in *HostPath) (*Body[apiv1.HostView], error) {
 	h, _, err := a.hostOrClaim(*in)
 	if err != nil {
 		return nil, err

@@ -13,14 +13,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-func claimOf(name string) client.HostCreate {
-	return client.HostCreate{Name: name, Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
+func claimOf(name string) apiv1.HostCreate {
+	return apiv1.HostCreate{Name: name, Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
 }
 
 // prove marks a tenant's ownership of a host as proven.
@@ -93,7 +93,7 @@ func TestHostCreate_UnprovenClaimsOverlap(t *testing.T) {
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
 	for i, pair := range [][2]string{{"", ""}, {"", "api."}, {"api.", ""}, {"*.", "api."}, {"api.", "*."}, {"*.", "*."}, {"", "*."}, {"*.", ""}} {
 		first, second := fmt.Sprintf("%sv%d.example.com", pair[0], i), fmt.Sprintf("%sv%d.example.com", pair[1], i)
-		var other, created, shown client.HostView
+		var other, created, shown apiv1.HostView
 		red.call("POST", "/v1/tenants/red/hosts", claimOf(first)).want(201).into(&other)
 		blue.call("POST", "/v1/tenants/blue/hosts", claimOf(second)).want(201).into(&created)
 		if created.Records[0].Value == other.Records[0].Value {
@@ -119,7 +119,7 @@ func TestHost_WaitingClaim(t *testing.T) {
 	blue.call("POST", hosts+"/"+name+"/check", nil).want(200)
 
 	for tenant, caller := range map[string]testClient{"red": red, "blue": blue} {
-		var h client.HostView
+		var h apiv1.HostView
 		caller.call("GET", "/v1/tenants/"+tenant+"/hosts/"+name, nil).want(200).into(&h)
 		if !h.Contested {
 			t.Errorf("%s: the host is not shown as contested", tenant)
@@ -131,7 +131,7 @@ func TestHost_WaitingClaim(t *testing.T) {
 
 	var listed []string
 	for cursor := ""; len(listed) == 0 || cursor != ""; {
-		var p client.Page[fleet.Host]
+		var p apiv1.Page[fleet.Host]
 		blue.call("GET", hosts+"?limit=1&cursor="+cursor, nil).want(200).into(&p)
 		listed, cursor = append(listed, string(p.Items[0].Name)), p.Next
 	}
@@ -174,20 +174,20 @@ func TestHost_TLSAndForwarding(t *testing.T) {
 	forwarding := fleet.Forwarding{Affinity: fleet.AffinityClientIP, Health: fleet.HealthCheck{Path: "/healthz"}}
 	forwarding.MaxBodyBytes, forwarding.UpgradeProtocols, forwarding.PreservePath = 5<<30, []string{"SPDY/3.1"}, true
 	origins := []fleet.Origin{{URL: "https://203.0.113.1", ServerName: "o.example.net", CA: ca}, {URL: "h2c://203.0.113.1:50051"}}
-	var h client.HostView
-	acme.call("POST", hosts, client.HostCreate{Name: "www.acme.example", Origins: origins, TLS: &tls, Forwarding: &forwarding}).want(201).into(&h)
+	var h apiv1.HostView
+	acme.call("POST", hosts, apiv1.HostCreate{Name: "www.acme.example", Origins: origins, TLS: &tls, Forwarding: &forwarding}).want(201).into(&h)
 	want := fleet.HostSpec{Origins: origins, Mode: fleet.ModeMonitoring, TLS: tls, Forwarding: forwarding}
 	if diff := cmp.Diff(want, h.Spec); diff != "" {
 		t.Error(diff)
 	}
 	none := fleet.HostTLS{}
-	acme.with("If-Match", "*").call("PATCH", path, client.HostUpdate{TLS: &none}).want(200)
-	var after client.HostView
+	acme.with("If-Match", "*").call("PATCH", path, apiv1.HostUpdate{TLS: &none}).want(200)
+	var after apiv1.HostView
 	acme.call("GET", path, nil).want(200).into(&after)
 	if after.Spec.TLS != none || !after.Spec.Forwarding.Equal(forwarding) {
 		t.Errorf("%+v", after.Spec)
 	}
-	for name, change := range map[string]client.HostUpdate{
+	for name, change := range map[string]apiv1.HostUpdate{
 		"client CA is not a CA":         {TLS: &fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: selfSigned(t, false)}},
 		"origin CA is not a CA":         {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
 		"client CA without client auth": {TLS: &fleet.HostTLS{ClientCA: ca}},
@@ -207,8 +207,8 @@ func TestHostShow_Uninspected(t *testing.T) {
 	const path = "/v1/tenants/acme/hosts/www.acme.example"
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	var host client.HostView
-	create := client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}
+	var host apiv1.HostView
+	create := apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}
 	acme.call("POST", "/v1/tenants/acme/hosts", create).want(201).into(&host)
 	if host.Uninspected != nil {
 		t.Errorf("without overload: got %+v, want nil", host.Uninspected)
@@ -227,7 +227,7 @@ func TestHostShow_Uninspected(t *testing.T) {
 		{fleet.ModeBlock, fleet.FailClose, 0, "rate limit rule"},
 	} {
 		f.uninspected = fleet.Uninspected{Forwarded: tc.forwarded, Rejected: 5, Since: now.Add(-time.Minute), Last: now}
-		acme.call("PATCH", path, client.HostUpdate{Mode: &tc.mode, FailPolicy: &fleet.FailPolicy{Timeout: tc.timeout}}).want(200)
+		acme.call("PATCH", path, apiv1.HostUpdate{Mode: &tc.mode, FailPolicy: &fleet.FailPolicy{Timeout: tc.timeout}}).want(200)
 		acme.call("GET", path, nil).want(200).into(&host)
 		if got := host.Uninspected; got == nil || got.Uninspected != f.uninspected || !strings.Contains(got.Advice, tc.advice) {
 			t.Errorf("mode %s, timeout=%s: got %+v, want %+v with advice %q", tc.mode, tc.timeout, got, f.uninspected, tc.advice)

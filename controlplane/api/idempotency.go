@@ -13,7 +13,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -143,31 +143,31 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord
 		}
 	}
 	switch v := any(&b.Body).(type) {
-	case *client.HostView:
+	case *apiv1.HostView:
 		v.Records = a.hostView(v.Host).Body.Records
-	case *client.CertificateView:
+	case *apiv1.CertificateView:
 		var c fleet.Certificate
 		if err := json.Unmarshal(o.Response, &c); err != nil {
 			return fmt.Errorf("decode stored response: %w", err)
 		}
 		*v = a.fullView(c)
-	case *client.Settled:
+	case *apiv1.Settled:
 		*v = a.settle(ctx, o.Index)
-	case *client.KEKStatus:
+	case *apiv1.KEKStatus:
 		*v = a.kekStatus(ctx)
-	case *client.UserRevoked:
+	case *apiv1.UserRevoked:
 		v.Settled = a.settle(ctx, o.Index)
-	case *client.ReleaseKey:
+	case *apiv1.ReleaseKey:
 		if releaseKeys, err := a.releaseKeys(); err == nil && len(releaseKeys) > 0 {
 			*v = releaseKeys[0]
 		}
-	case *client.TokenCreated:
+	case *apiv1.TokenCreated:
 		v.Note = secretOmittedNote
-	case *client.IntegrationCreated:
+	case *apiv1.IntegrationCreated:
 		if v.Kind == fleet.IntegrationWebhook {
 			v.Note = "the secret was shown once and cannot be shown again; if it is lost, run 'fleetctl integration set " + string(v.ID) + " --rotate-secret'"
 		}
-	case *client.JoinTokenCreated:
+	case *apiv1.JoinTokenCreated:
 		v.Note = secretOmittedNote
 	}
 	return nil

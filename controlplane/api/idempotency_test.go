@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -66,7 +66,7 @@ func TestIdempotency_Declared(t *testing.T) {
 func TestIdempotency_KeyScope(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
-	rule := client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x+", AttackType: fleet.AttackCustom}}
+	rule := apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x+", AttackType: fleet.AttackCustom}}
 	var first, second fleet.Rule
 	red.with("Idempotency-Key", `"k-1"`).call("POST", "/v1/tenants/red/rules", rule).want(201).into(&first)
 	red.with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", rule).want(201).into(&second)
@@ -74,8 +74,8 @@ func TestIdempotency_KeyScope(t *testing.T) {
 		t.Errorf("quoted and unquoted keys created %s and %s", first.ID, second.ID)
 	}
 	// Another token of the tenant shares its keys.
-	var created client.TokenCreated
-	red.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&created)
+	var created apiv1.TokenCreated
+	red.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201).into(&created)
 	f.at(0, created.Secret).with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", rule).want(201).into(&second)
 	if first.ID != second.ID {
 		t.Errorf("another token of the tenant created %s", second.ID)
@@ -107,7 +107,7 @@ func TestIdempotency_ReplaysAfterEffect(t *testing.T) {
 	f := open(t, 2)
 	red := f.at(0, f.tenant("red", ""))
 	const path = "/v1/tenants/red/hosts/a.example.com"
-	create := client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
+	create := apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
 	created := red.with("Idempotency-Key", "make").call("POST", "/v1/tenants/red/hosts", create).want(201)
 	tag := created.header.Get("ETag")
 	change := red.with("Idempotency-Key", "change").with("If-Match", tag)
@@ -145,12 +145,12 @@ func TestIdempotency_Concurrent(t *testing.T) {
 	responses := make(chan response, n)
 	for range n {
 		go func() {
-			responses <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", client.TokenCreate{Comment: "one"})
+			responses <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", apiv1.TokenCreate{Comment: "one"})
 		}()
 	}
 	secrets, ids := map[string]bool{}, map[fleet.TokenID]bool{}
 	for range n {
-		var created client.TokenCreated
+		var created apiv1.TokenCreated
 		(<-responses).want(201).into(&created)
 		ids[created.ID] = true
 		if created.Secret != "" {
@@ -168,8 +168,8 @@ func TestIdempotency_Concurrent(t *testing.T) {
 func TestIdempotency_OmitsSecrets(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
-	var created client.TokenCreated
-	f.op().with("Idempotency-Key", "k").call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&created)
+	var created apiv1.TokenCreated
+	f.op().with("Idempotency-Key", "k").call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201).into(&created)
 	o, ok := f.members[0].state.Read().Idempotency("token/"+strings.Split(f.operator, ".")[1], "k")
 	row, err := json.Marshal(o)
 	must(t, err)

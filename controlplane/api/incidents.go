@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -25,7 +25,7 @@ func visibleIncident(ctx context.Context, i fleet.Incident) (fleet.Incident, boo
 	return i, true
 }
 
-func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Incident]], error) {
+func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Incident]], error) {
 	list := []fleet.Incident{}
 	for _, i := range a.view().Incidents() {
 		if i, ok := visibleIncident(ctx, i); ok {
@@ -41,7 +41,7 @@ func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[client.Page
 		}
 		return y.CreatedAt.Compare(x.CreatedAt)
 	})
-	return &Body[client.Page[fleet.Incident]]{Body: client.Page[fleet.Incident]{Items: list}}, nil
+	return &Body[apiv1.Page[fleet.Incident]]{Body: apiv1.Page[fleet.Incident]{Items: list}}, nil
 }
 
 func (a *API) incidentShow(ctx context.Context, in *IDRead) (*Body[fleet.Incident], error) {
@@ -63,7 +63,7 @@ func (a *API) incidentOpen(ctx context.Context, in *Input[fleet.IncidentSpec]) (
 // IncidentAdvanceInput is the request to change an incident's state.
 type IncidentAdvanceInput struct {
 	IDPath
-	Body client.IncidentAdvance
+	Body apiv1.IncidentAdvance
 }
 
 func (a *API) incidentAdvance(ctx context.Context, in *IncidentAdvanceInput) (*Body[fleet.Incident], error) {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/delivery"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -36,9 +36,9 @@ func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord,
 	return i, nil
 }
 
-func (a *API) integrationView(i fleet.Integration) client.IntegrationView {
+func (a *API) integrationView(i fleet.Integration) apiv1.IntegrationView {
 	p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
-	out := client.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), Replay: p.Replay}
+	out := apiv1.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), Replay: p.Replay}
 	if n := len(p.Deliveries); n > 0 {
 		out.Last = &p.Deliveries[n-1]
 	}
@@ -51,39 +51,39 @@ func (a *API) integrationView(i fleet.Integration) client.IntegrationView {
 	return out
 }
 
-func (a *API) integrationList(_ context.Context, in *TenantRead) (*Body[client.Page[client.IntegrationView]], error) {
-	out := client.Page[client.IntegrationView]{Items: []client.IntegrationView{}}
+func (a *API) integrationList(_ context.Context, in *TenantRead) (*Body[apiv1.Page[apiv1.IntegrationView]], error) {
+	out := apiv1.Page[apiv1.IntegrationView]{Items: []apiv1.IntegrationView{}}
 	for _, i := range a.view().IntegrationsOf(in.tenant()) {
 		out.Items = append(out.Items, a.integrationView(i.Integration))
 	}
-	return &Body[client.Page[client.IntegrationView]]{Body: out}, nil
+	return &Body[apiv1.Page[apiv1.IntegrationView]]{Body: out}, nil
 }
 
-func (a *API) integrationShow(_ context.Context, in *TenantObjectRead) (*Body[client.IntegrationView], error) {
+func (a *API) integrationShow(_ context.Context, in *TenantObjectRead) (*Body[apiv1.IntegrationView], error) {
 	i, err := a.integration(in.tenant(), in.ID)
 	if err != nil {
 		return nil, err
 	}
-	return &Body[client.IntegrationView]{Body: a.integrationView(i.Integration)}, nil
+	return &Body[apiv1.IntegrationView]{Body: a.integrationView(i.Integration)}, nil
 }
 
-func (a *API) integrationDeliveries(_ context.Context, in *TenantObjectRead) (*Body[client.Page[fleet.Delivery]], error) {
+func (a *API) integrationDeliveries(_ context.Context, in *TenantObjectRead) (*Body[apiv1.Page[fleet.Delivery]], error) {
 	if _, err := a.integration(in.tenant(), in.ID); err != nil {
 		return nil, err
 	}
 	p, _ := a.view().IntegrationProgress(in.tenant(), fleet.IntegrationID(in.ID))
-	out := client.Page[fleet.Delivery]{Items: append([]fleet.Delivery{}, p.Deliveries...)}
+	out := apiv1.Page[fleet.Delivery]{Items: append([]fleet.Delivery{}, p.Deliveries...)}
 	slices.Reverse(out.Items)
-	return &Body[client.Page[fleet.Delivery]]{Body: out}, nil
+	return &Body[apiv1.Page[fleet.Delivery]]{Body: out}, nil
 }
 
 // IntegrationCreateInput is the request to create an integration.
 type IntegrationCreateInput struct {
 	TenantPath
-	Body client.IntegrationCreate
+	Body apiv1.IntegrationCreate
 }
 
-func (a *API) integrationCreate(ctx context.Context, in *IntegrationCreateInput) (*Body[client.IntegrationCreated], error) {
+func (a *API) integrationCreate(ctx context.Context, in *IntegrationCreateInput) (*Body[apiv1.IntegrationCreated], error) {
 	i := fleet.IntegrationRecord{Integration: fleet.Integration{ID: in.Body.ID, Tenant: in.tenant()}}
 	if in.Body.Spec != nil {
 		i.Spec = *in.Body.Spec
@@ -102,7 +102,7 @@ func (a *API) integrationCreate(ctx context.Context, in *IntegrationCreateInput)
 		secret.Keys, secretText = []fleet.SigningKey{k}, delivery.SecretText(k)
 	}
 	stored, err := a.putIntegration(ctx, i, command.Put{Create: true}, secret)
-	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: stored, Secret: secretText}}, err
+	return &Body[apiv1.IntegrationCreated]{Body: apiv1.IntegrationCreated{Integration: stored, Secret: secretText}}, err
 }
 
 // putIntegration validates an integration, encrypts its secret and commits it.
@@ -157,7 +157,7 @@ func (a *API) checkReceiver(ctx context.Context, i fleet.Integration, secret fle
 // IntegrationUpdateInput is the request to update an integration.
 type IntegrationUpdateInput struct {
 	TenantObject
-	Body client.IntegrationUpdate
+	Body apiv1.IntegrationUpdate
 }
 
 func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput) (*Body[fleet.Integration], error) {
@@ -193,13 +193,13 @@ func (a *API) decryptIntegration(t fleet.TenantID, id string) (fleet.Integration
 // IntegrationRotateInput is the request to rotate a signing secret.
 type IntegrationRotateInput struct {
 	TenantObject
-	Body client.IntegrationRotate
+	Body apiv1.IntegrationRotate
 }
 
 // maxSecretOverlap limits how long a replaced signing secret stays valid.
 const maxSecretOverlap = 720 * time.Hour
 
-func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput) (*Body[client.IntegrationCreated], error) {
+func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput) (*Body[apiv1.IntegrationCreated], error) {
 	overlap, err := time.ParseDuration(orDefault(in.Body.Overlap, "24h"))
 	if err != nil || overlap < 0 || overlap > maxSecretOverlap {
 		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap, maxSecretOverlap)
@@ -219,7 +219,7 @@ func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput)
 		secret.Keys = append([]fleet.SigningKey{k}, secret.Keys...)
 		return a.putIntegration(ctx, i, preconditionFor(ctx, i.Meta), secret)
 	})
-	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)}}, err
+	return &Body[apiv1.IntegrationCreated]{Body: apiv1.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)}}, err
 }
 
 func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
@@ -227,7 +227,7 @@ func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Em
 	return &Body[Empty]{}, err
 }
 
-func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[client.IntegrationTestResult], error) {
+func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[apiv1.IntegrationTestResult], error) {
 	if err := a.requireEventsRead(ctx); err != nil {
 		return nil, err
 	}
@@ -237,13 +237,13 @@ func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[clie
 	}
 	start := a.o.Now()
 	out := delivery.Send(ctx, delivery.NewReceiver(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true}, start)
-	return &Body[client.IntegrationTestResult]{Body: client.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds()}}, nil
+	return &Body[apiv1.IntegrationTestResult]{Body: apiv1.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds()}}, nil
 }
 
 // IntegrationReplayInput is the request to replay past events.
 type IntegrationReplayInput struct {
 	TenantObject
-	Body client.ReplayRequest
+	Body apiv1.ReplayRequest
 }
 
 func (a *API) integrationReplay(ctx context.Context, in *IntegrationReplayInput) (*Body[fleet.Integration], error) {

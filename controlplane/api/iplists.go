@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -35,23 +35,23 @@ type ListEntriesInput struct {
 	List string `query:"list" enum:",allow,deny,gray" doc:"Filter by list."`
 }
 
-func (a *API) listEntries(_ context.Context, in *ListEntriesInput) (*Body[client.Page[client.ListEntryView]], error) {
-	var views []client.ListEntryView
+func (a *API) listEntries(_ context.Context, in *ListEntriesInput) (*Body[apiv1.Page[apiv1.ListEntryView]], error) {
+	var views []apiv1.ListEntryView
 	for _, e := range a.view().ListEntriesOf(in.tenant()) {
 		if e.Target > in.Cursor && (in.List == "" || e.List == fleet.IPList(in.List)) && len(views) <= in.Limit {
-			views = append(views, client.ListEntryView{ListEntry: e, Expired: e.Expired(a.o.Now())})
+			views = append(views, apiv1.ListEntryView{ListEntry: e, Expired: e.Expired(a.o.Now())})
 		}
 	}
-	return page(views, in.Limit, func(e client.ListEntryView) string { return e.Target }), nil
+	return page(views, in.Limit, func(e apiv1.ListEntryView) string { return e.Target }), nil
 }
 
 // ListsChangeInput is the request to change IP list entries.
 type ListsChangeInput struct {
 	TenantPath
-	Body client.ListsChange
+	Body apiv1.ListsChange
 }
 
-func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[client.ListsChanged], error) {
+func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[apiv1.ListsChanged], error) {
 	cmd := command.ListsChange{Tenant: in.tenant()}
 	for i, e := range in.Body.Put {
 		target, err := fleet.ParseListTarget(e.Target)
@@ -74,7 +74,7 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[clie
 		cmd.Remove = append(cmd.Remove, target)
 	}
 	done, err := propose[command.ListsChanged](ctx, a, cmd)
-	return &Body[client.ListsChanged]{Body: client.ListsChanged(done)}, err
+	return &Body[apiv1.ListsChanged]{Body: apiv1.ListsChanged(done)}, err
 }
 
 func (a *API) checkListExpiry(t time.Time) error {
@@ -95,19 +95,19 @@ type ListCheckInput struct {
 	ReadQuery
 }
 
-func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[client.ListCheckResult], error) {
+func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[apiv1.ListCheckResult], error) {
 	addr, err := netip.ParseAddr(in.Address)
 	if err != nil {
 		return nil, fleet.Invalid("query.address", "%q is not an address such as 203.0.113.7", in.Address)
 	}
 	out, err := LookupAddress(a.view(), in.tenant(), addr, iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Datacenter}, a.o.Now())
-	return &Body[client.ListCheckResult]{Body: out}, err
+	return &Body[apiv1.ListCheckResult]{Body: out}, err
 }
 
 // LookupAddress returns the IP list that applies to addr and the matching entries and feeds. It scans them all, because
 // the nodes' lookup table does not record what matched. Location entries match only if place is set.
-func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListCheckResult, error) {
-	out := client.ListCheckResult{Address: addr.Unmap().String(), Location: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedMatch{}}
+func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (apiv1.ListCheckResult, error) {
+	out := apiv1.ListCheckResult{Address: addr.Unmap().String(), Location: place, Entries: []fleet.ListEntry{}, Feeds: []apiv1.FeedMatch{}}
 	on := map[fleet.IPList]bool{}
 	for _, e := range v.ListEntriesOf(t) {
 		switch _, err := fleet.ParseListPrefix(e.Target); {
@@ -129,7 +129,7 @@ func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplis
 		}
 		for _, p := range prefixes {
 			if p.Contains(addr.Unmap()) {
-				out.Feeds = append(out.Feeds, client.FeedMatch{Feed: f.Name, List: f.List, Prefix: p.String()})
+				out.Feeds = append(out.Feeds, apiv1.FeedMatch{Feed: f.Name, List: f.List, Prefix: p.String()})
 				on[f.List] = true
 			}
 		}
@@ -155,7 +155,7 @@ func feedPrefixes(v *state.View, f fleet.Feed) ([]netip.Prefix, error) {
 	return list, nil
 }
 
-func (a *API) feedList(_ context.Context, in *TenantList) (*Body[client.Page[fleet.Feed]], error) {
+func (a *API) feedList(_ context.Context, in *TenantList) (*Body[apiv1.Page[fleet.Feed]], error) {
 	var feeds []fleet.Feed
 	for _, f := range a.view().FeedsOf(in.tenant()) {
 		if string(f.Name) > in.Cursor && len(feeds) <= in.Limit {
@@ -195,7 +195,7 @@ func (a *API) feedExport(_ context.Context, in *TenantObjectRead) (*BytesOutput,
 // FeedStageInput is the request to upload feed chunks.
 type FeedStageInput struct {
 	TenantObject
-	Body client.FeedChunks
+	Body apiv1.FeedChunks
 }
 
 func (a *API) feedStage(ctx context.Context, in *FeedStageInput) (*Body[Empty], error) {
@@ -227,7 +227,7 @@ func (a *API) stageFeed(ctx context.Context, o TenantObject, chunks [][]byte) er
 // FeedPutInput is the request to write a feed.
 type FeedPutInput struct {
 	TenantObject
-	Body client.FeedWrite
+	Body apiv1.FeedWrite
 }
 
 func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed], error) {
@@ -287,14 +287,14 @@ type TriggerListInput struct {
 	ReadQuery
 }
 
-func (a *API) triggerList(_ context.Context, in *TriggerListInput) (*Body[client.Page[fleet.Trigger]], error) {
+func (a *API) triggerList(_ context.Context, in *TriggerListInput) (*Body[apiv1.Page[fleet.Trigger]], error) {
 	return page(a.view().TriggersOf(in.tenant()), fleet.MaxTriggers, func(t fleet.Trigger) string { return string(t.ID) }), nil
 }
 
 // TriggerCreateInput is the request to create a trigger.
 type TriggerCreateInput struct {
 	TenantPath
-	Body client.TriggerCreate
+	Body apiv1.TriggerCreate
 }
 
 func (a *API) triggerCreate(ctx context.Context, in *TriggerCreateInput) (*Body[fleet.Trigger], error) {
@@ -318,10 +318,10 @@ func (a *API) triggerDelete(ctx context.Context, in *TenantObject) (*Body[Empty]
 // TriggerTestInput is the request to test a trigger.
 type TriggerTestInput struct {
 	TenantPath
-	Body client.TriggerTest
+	Body apiv1.TriggerTest
 }
 
-func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[client.Page[client.TriggerHit]], error) {
+func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[apiv1.Page[apiv1.TriggerHit]], error) {
 	if err := in.Body.Spec.Validate(); err != nil {
 		return nil, err
 	}
@@ -329,13 +329,13 @@ func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[clie
 	if err != nil {
 		return nil, err
 	}
-	out := client.Page[client.TriggerHit]{Items: []client.TriggerHit{}}
+	out := apiv1.Page[apiv1.TriggerHit]{Items: []apiv1.TriggerHit{}}
 	for _, s := range suspects {
 		on, err := LookupAddress(a.view(), in.tenant(), netip.MustParseAddr(s.Address), iplist.Place{}, a.o.Now())
 		if err != nil {
 			return nil, err
 		}
-		out.Items = append(out.Items, client.TriggerHit{Address: s.Address, Count: s.Count, Allowlisted: on.List == fleet.ListAllow})
+		out.Items = append(out.Items, apiv1.TriggerHit{Address: s.Address, Count: s.Count, Allowlisted: on.List == fleet.ListAllow})
 	}
-	return &Body[client.Page[client.TriggerHit]]{Body: out}, nil
+	return &Body[apiv1.Page[apiv1.TriggerHit]]{Body: out}, nil
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -19,19 +19,19 @@ func (a *API) registerKEK() {
 	handle(a, op("kek-rotate", http.MethodPost, "/v1/cluster/kek/rotate", "Activate the newest key-encryption key, which every member must have. Secrets are re-encrypted in the background", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeKEKRotate).withStatus(http.StatusOK), a.kekRotate)
 }
 
-func (a *API) kekShow(ctx context.Context, _ *struct{}) (*Body[client.KEKStatus], error) {
-	return &Body[client.KEKStatus]{Body: a.kekStatus(ctx)}, nil
+func (a *API) kekShow(ctx context.Context, _ *struct{}) (*Body[apiv1.KEKStatus], error) {
+	return &Body[apiv1.KEKStatus]{Body: a.kekStatus(ctx)}, nil
 }
 
 // kekStatus queries every member for its loaded keys.
-func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
+func (a *API) kekStatus(ctx context.Context) apiv1.KEKStatus {
 	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	v := a.view()
 	c, _ := v.Cluster()
 	waiting := v.NotEncryptedWith(c.KEK())
 	members := v.Members()
-	s := client.KEKStatus{ActiveKey: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
+	s := apiv1.KEKStatus{ActiveKey: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]apiv1.KEKMember, len(members))}
 	if s.Needed == nil {
 		s.Needed = []string{}
 	}
@@ -39,7 +39,7 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 	for i, m := range members {
 		wg.Go(func() {
 			stats, err := a.o.Stats(ctx, m)
-			k := client.KEKMember{Member: m.ID, Keys: stats.KEKs}
+			k := apiv1.KEKMember{Member: m.ID, Keys: stats.KEKs}
 			switch {
 			case err != nil:
 				k.Unreachable, k.Detail = true, err.Error()
@@ -72,7 +72,7 @@ type rotatableSealer interface {
 }
 
 // kekRotate activates this member's newest key if every member has it.
-func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatus], error) {
+func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[apiv1.KEKStatus], error) {
 	if err := a.o.Keys.Check(); err != nil {
 		return nil, err
 	}
@@ -101,11 +101,11 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatu
 	if _, err := propose[any](ctx, a, b); err != nil {
 		return nil, err
 	}
-	return &Body[client.KEKStatus]{Body: a.kekStatus(ctx)}, nil
+	return &Body[apiv1.KEKStatus]{Body: a.kekStatus(ctx)}, nil
 }
 
 // checkMembersHaveKey returns all member IDs, or an error unless every member with a KEK has the named key.
-func checkMembersHaveKey(s client.KEKStatus, name string) ([]fleet.MemberID, error) {
+func checkMembersHaveKey(s apiv1.KEKStatus, name string) ([]fleet.MemberID, error) {
 	var all []fleet.MemberID
 	var without, unreachable []string
 	for _, m := range s.Members {

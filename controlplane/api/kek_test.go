@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -46,9 +46,9 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	if f.entries() != before {
 		t.Error("a rejected rotation was logged")
 	}
-	var s client.KEKStatus
+	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	want := client.KEKStatus{ActiveKey: old, Needed: []string{}, Members: []client.KEKMember{
+	want := apiv1.KEKStatus{ActiveKey: old, Needed: []string{}, Members: []apiv1.KEKMember{
 		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 does not answer"},
 	}}
 	if diff := cmp.Diff(want, s); diff != "" {
@@ -109,7 +109,7 @@ func TestKEKStatus_Pending(t *testing.T) {
 		}
 		return f.kek.Names(), nil
 	})
-	var s client.KEKStatus
+	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
 	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
 		t.Errorf("%+v", s)
@@ -160,7 +160,7 @@ func TestRestore_RequiresOldKEK(t *testing.T) {
 	}
 	f.setMemberKEKs(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })
 	restore(201)
-	var s client.KEKStatus
+	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
 	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) {
 		t.Errorf("%+v", s)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -130,7 +130,7 @@ func TestReadBody_SizeLimit(t *testing.T) {
 			}
 		}
 	}
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "a"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "a"}).want(201)
 }
 
 // saturateNodeSlots fills the first member's node slots with polls that block until release.
@@ -179,7 +179,7 @@ func TestNodeLimiter_ReservesCapacity(t *testing.T) {
 			t.Errorf("%s: %d, Retry-After %q: %s", name, got.status, got.header.Get("Retry-After"), got.body)
 		}
 	}
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	f.op().call("GET", "/v1/nodes", nil).want(200)
 	rec := httptest.NewRecorder()
 	f.members[0].tel.Handler().ServeHTTP(rec, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))

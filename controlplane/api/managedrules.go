@@ -8,7 +8,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
@@ -30,11 +30,11 @@ type RulesetPath struct {
 	Version string `path:"version" maxLength:"40" doc:"Release version, such as 1.4.2."`
 }
 
-func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.ManagedRelease]], error) {
+func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.ManagedRelease]], error) {
 	v := a.view()
-	list := []client.ManagedRelease{}
+	list := []apiv1.ManagedRelease{}
 	for _, r := range v.Releases() {
-		m := client.ManagedRelease{ReleaseRecord: r, Groups: []fleet.GroupName{}}
+		m := apiv1.ManagedRelease{ReleaseRecord: r, Groups: []fleet.GroupName{}}
 		for _, g := range v.Groups() {
 			if g.Ruleset != nil && g.Ruleset.Release == r.Version {
 				m.Groups = append(m.Groups, g.Name)
@@ -45,8 +45,8 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 		}
 		list = append(list, m)
 	}
-	slices.SortFunc(list, func(x, y client.ManagedRelease) int { return fleet.CompareVersions(y.Version, x.Version) })
-	return &Body[client.Page[client.ManagedRelease]]{Body: client.Page[client.ManagedRelease]{Items: list}}, nil
+	slices.SortFunc(list, func(x, y apiv1.ManagedRelease) int { return fleet.CompareVersions(y.Version, x.Version) })
+	return &Body[apiv1.Page[apiv1.ManagedRelease]]{Body: apiv1.Page[apiv1.ManagedRelease]{Items: list}}, nil
 }
 
 // rulesetPublish commits a release once a majority of members stores its content. The nodes decide which signatures to

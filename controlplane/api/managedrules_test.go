@@ -4,7 +4,7 @@ import (
 	"crypto/ed25519"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
@@ -53,7 +53,7 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 
 	f.node("n1", 1)
 	start := func(version string) response {
-		return op.call("POST", "/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
+		return op.call("POST", "/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
 	}
 	start("2.0.0").want(404)
 	start(fleet.BuiltIn).want(409)
@@ -64,7 +64,7 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: s}}}
 		f.propose(command.NodeRolloutAdvance{ID: started.ID, Change: c})
 	}
-	var list client.Page[client.ManagedRelease]
+	var list apiv1.Page[apiv1.ManagedRelease]
 	op.call("GET", "/v1/rulesets", nil).want(200).into(&list)
 	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].CanaryGroups) != 1 || len(list.Items[1].CanaryGroups) != 0 {
 		t.Errorf("%+v", list.Items)

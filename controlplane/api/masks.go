@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/mask"
@@ -45,10 +45,10 @@ func (a *API) masks(tenant fleet.TenantID, extra *fleet.RuleSpec) (*mask.Set, er
 // MaskTestInput is the request to preview masking.
 type MaskTestInput struct {
 	TenantPath
-	Body client.MaskTest
+	Body apiv1.MaskTest
 }
 
-func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskTestResult], error) {
+func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[apiv1.MaskTestResult], error) {
 	q := in.Body.Request
 	if err := q.Validate(); err != nil {
 		return nil, err
@@ -60,19 +60,19 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskT
 	_, _ = a.hostOfSample(in.tenant(), &q) // masks can be tested before the host exists
 	req := q.Parse(inspectedBodyBytes)
 	m := set.Apply(req)
-	out := client.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
+	out := apiv1.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
 	if out.MaskedPoints == nil {
 		out.MaskedPoints = []string{}
 	}
-	return &Body[client.MaskTestResult]{Body: out}, nil
+	return &Body[apiv1.MaskTestResult]{Body: out}, nil
 }
 
-func (a *API) maskCoverage(_ context.Context, in *TenantPath) (*Body[client.MaskCoverage], error) {
+func (a *API) maskCoverage(_ context.Context, in *TenantPath) (*Body[apiv1.MaskCoverage], error) {
 	set, err := a.masks(in.tenant(), nil)
 	if err != nil {
 		return nil, err
 	}
-	out := client.MaskCoverage{Gaps: []mask.Gap{}}
+	out := apiv1.MaskCoverage{Gaps: []mask.Gap{}}
 	for _, h := range a.view().HostsOf(in.tenant()) {
 		used, since := a.o.Usage.Endpoints(h.Name)
 		out.Since = since
@@ -87,50 +87,50 @@ func (a *API) maskCoverage(_ context.Context, in *TenantPath) (*Body[client.Mask
 		out.Endpoints += len(endpoints)
 		out.Gaps = append(out.Gaps, set.Coverage(endpoints)...)
 	}
-	return &Body[client.MaskCoverage]{Body: out}, nil
+	return &Body[apiv1.MaskCoverage]{Body: out}, nil
 }
 
-func (a *API) endpointList(_ context.Context, in *HostRead) (*Body[client.EndpointList], error) {
+func (a *API) endpointList(_ context.Context, in *HostRead) (*Body[apiv1.EndpointList], error) {
 	h, err := a.host(in.HostPath)
 	if err != nil {
 		return nil, err
 	}
-	out := client.EndpointList{Items: []fleet.EndpointUsage{}}
+	out := apiv1.EndpointList{Items: []fleet.EndpointUsage{}}
 	used, since := a.o.Usage.Endpoints(h.Name)
 	out.Items, out.Since = append(out.Items, used...), since
-	return &Body[client.EndpointList]{Body: out}, nil
+	return &Body[apiv1.EndpointList]{Body: out}, nil
 }
 
 func (a *API) registerDataManifest() {
 	handle(a, op("data-manifest", http.MethodGet, "/v1/tenants/{tenant}/data-manifest", "Get the data manifest: the classes, fields, destinations and volume of data that leaves the nodes for a tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyDataManifest).locally(), a.dataManifest)
 }
 
-func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[client.DataManifest], error) {
+func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[apiv1.DataManifest], error) {
 	t, err := a.tenant(in.tenant())
 	if err != nil {
 		return nil, err
 	}
-	out := client.DataManifest{Tenant: t.ID}
-	counts := map[string]client.DataCount{}
+	out := apiv1.DataManifest{Tenant: t.ID}
+	counts := map[string]apiv1.DataCount{}
 	if counts[fleet.DataEvents], err = a.countEvents(ctx, t.ID); err != nil {
 		return nil, err
 	}
-	usage := client.DataCount{Unit: "endpoints"}
+	usage := apiv1.DataCount{Unit: "endpoints"}
 	for _, h := range a.view().HostsOf(t.ID) {
 		endpoints, _ := a.o.Usage.Endpoints(h.Name)
 		usage.Count += uint64(len(endpoints))
 	}
 	counts[fleet.DataUsage] = usage
-	counts[fleet.DataStatus] = client.DataCount{Count: uint64(len(a.view().NodesOf(t.Spec.Group))), Unit: "reporting nodes"}
+	counts[fleet.DataStatus] = apiv1.DataCount{Count: uint64(len(a.view().NodesOf(t.Spec.Group))), Unit: "reporting nodes"}
 	for _, c := range fleet.DataClasses {
-		out.Classes = append(out.Classes, client.DataClass{DataClass: c, DataCount: counts[c.Name]})
+		out.Classes = append(out.Classes, apiv1.DataClass{DataClass: c, DataCount: counts[c.Name]})
 	}
-	return &Body[client.DataManifest]{Body: out}, nil
+	return &Body[apiv1.DataManifest]{Body: out}, nil
 }
 
 // countEvents counts the tenant's hits in the last week.
-func (a *API) countEvents(ctx context.Context, t fleet.TenantID) (client.DataCount, error) {
-	out := client.DataCount{Unit: "hits of the last 7 days"}
+func (a *API) countEvents(ctx context.Context, t fleet.TenantID) (apiv1.DataCount, error) {
+	out := apiv1.DataCount{Unit: "hits of the last 7 days"}
 	p, err := a.o.Events.Aggregate(ctx, events.Aggregation{Tenant: t, Select: []string{"count"}, Since: a.o.Now().Add(-impactDays * 24 * time.Hour)})
 	if err != nil {
 		return out, err

@@ -13,7 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
@@ -21,10 +21,10 @@ import (
 func TestMaskTest(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}}}).want(201)
 	candidate := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: `K-\d+`}
-	in := client.MaskTest{Spec: candidate, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
-	var got client.MaskTestResult
+	in := apiv1.MaskTest{Spec: candidate, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
+	var got apiv1.MaskTestResult
 	acme.call("POST", "/v1/tenants/acme/masks/test", in).want(200).into(&got)
 	by := map[string]string{}
 	for _, v := range got.Values {
@@ -42,7 +42,7 @@ func TestMaskTest(t *testing.T) {
 	if p := acme.call("POST", "/v1/tenants/acme/masks/test", in).want(422); p.Field != "spec.kind" {
 		t.Errorf("another kind of rule: %s", p.body)
 	}
-	var masks client.Page[client.RuleView]
+	var masks apiv1.Page[apiv1.RuleView]
 	acme.call("GET", "/v1/tenants/acme/rules?kind=sensitive_data", nil).want(200).into(&masks)
 	if diff := cmp.Diff([]fleet.RuleID{"mine"}, ids(masks)); diff != "" {
 		t.Error(diff)
@@ -54,7 +54,7 @@ func TestMaskTest(t *testing.T) {
 	acme.call("GET", "/v1/tenants/acme/rules?kind=masks", nil).want(422)
 }
 
-func ids(p client.Page[client.RuleView]) (out []fleet.RuleID) {
+func ids(p apiv1.Page[apiv1.RuleView]) (out []fleet.RuleID) {
 	for _, r := range p.Items {
 		out = append(out, r.ID)
 	}
@@ -64,7 +64,7 @@ func ids(p client.Page[client.RuleView]) (out []fleet.RuleID) {
 func TestMaskCoverage(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	field := func(name string) fleet.ParameterUsage {
 		return fleet.ParameterUsage{Point: fleet.Point{{"post"}, {"form_urlencoded", name}}, Words: 7}
 	}
@@ -76,7 +76,7 @@ func TestMaskCoverage(t *testing.T) {
 	foreign := login
 	foreign.Tenant = "other"
 	f.members[0].usage.Put(foreign)
-	coverage := func() (got client.MaskCoverage) {
+	coverage := func() (got apiv1.MaskCoverage) {
 		t.Helper()
 		acme.call("GET", "/v1/tenants/acme/masks/coverage", nil).want(200).into(&got)
 		return got
@@ -85,11 +85,11 @@ func TestMaskCoverage(t *testing.T) {
 	if got.Endpoints != 1 || got.Requests != 14 || len(got.Gaps) != 1 || got.Gaps[0].Name != "birthDate" || got.Gaps[0].Path != "/login" {
 		t.Errorf("%+v", got)
 	}
-	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "birthDate"}}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "birthDate"}}}}).want(201)
 	if got := coverage(); len(got.Gaps) > 0 {
 		t.Errorf("with a mask: %+v", got.Gaps)
 	}
-	var all client.EndpointList
+	var all apiv1.EndpointList
 	acme.call("GET", "/v1/tenants/acme/hosts/www.acme.example/endpoints", nil).want(200).into(&all)
 	if len(all.Items) != 1 || all.Items[0].Parameters[2].Words != 14 {
 		t.Errorf("%+v", all)
@@ -143,7 +143,7 @@ func TestDataManifest_CoversAllFields(t *testing.T) {
 func TestDataManifest_CountsAndSuggestions(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	f.members[0].usage.Put(fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUsage{
 		{Method: "POST", Path: "/reply", Requests: 90, Parameters: []fleet.ParameterUsage{{Point: fleet.Point{{"post"}, {"form_urlencoded", "text"}}, Texts: 90}}},
 	}})
@@ -154,18 +154,18 @@ func TestDataManifest_CountsAndSuggestions(t *testing.T) {
 			ClientIP: "203.0.113." + string(rune('1'+i)), Payloads: []string{text},
 		}}))
 	}
-	var got client.DataManifest
+	var got apiv1.DataManifest
 	acme.call("GET", "/v1/tenants/acme/data-manifest", nil).want(200).into(&got)
 	if got.Count(fleet.DataEvents).Count != 4 || got.Count(fleet.DataUsage).Count != 1 || len(got.Classes) != len(fleet.DataClasses) {
 		t.Errorf("%+v", got)
 	}
 
-	var advice client.RuleSuggestions
+	var advice apiv1.RuleSuggestions
 	acme.call("GET", "/v1/tenants/acme/rules/suggestions", nil).want(200).into(&advice)
 	if len(advice.Items) != 1 || advice.Events != 4 || advice.Items[0].BlastRadius.Events != 4 {
 		t.Fatalf("%+v", advice)
 	}
-	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)
 	acme.call("GET", "/v1/tenants/acme/rules/suggestions", nil).want(200).into(&advice)
 	if len(advice.Items) != 0 {
 		t.Errorf("an accepted suggestion was repeated: %+v", advice.Items)

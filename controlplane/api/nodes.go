@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -27,7 +27,7 @@ type NodeListQuery struct {
 	Overdue bool `query:"overdue" doc:"Return only nodes with an overdue release or operating system update."`
 }
 
-func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[client.Page[client.NodeView]], error) {
+func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[apiv1.Page[apiv1.NodeView]], error) {
 	v, releases := a.view(), a.catalog()
 	nodes := v.NodesAfter(in.Cursor, in.Limit+1)
 	if t := callerOf(ctx).token; t.Party() == fleet.Client || in.Overdue {
@@ -35,11 +35,11 @@ func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[client.Pag
 			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) || in.Overdue && !a.nodeView(n, releases).Overdue()
 		})
 	}
-	views := make([]client.NodeView, len(nodes))
+	views := make([]apiv1.NodeView, len(nodes))
 	for i, n := range nodes {
 		views[i] = a.nodeView(n, releases)
 	}
-	return page(views, in.Limit, func(n client.NodeView) string { return string(n.ID) }), nil
+	return page(views, in.Limit, func(n apiv1.NodeView) string { return string(n.ID) }), nil
 }
 
 // IDRead is the request to read an object by ID.
@@ -56,7 +56,7 @@ func (a *API) node(id string) (fleet.Node, error) {
 	return n, nil
 }
 
-func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[client.NodeView], error) {
+func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[apiv1.NodeView], error) {
 	n, err := a.node(in.ID)
 	if t := callerOf(ctx).token; err == nil && t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
 		err = fleet.NewError(fleet.ErrNotFound, "node", "node %s does not exist", in.ID)
@@ -64,19 +64,19 @@ func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[client.NodeView],
 	if err != nil {
 		return nil, err
 	}
-	return &Body[client.NodeView]{Body: a.nodeView(n, a.catalog())}, nil
+	return &Body[apiv1.NodeView]{Body: a.nodeView(n, a.catalog())}, nil
 }
 
 // nodeView adds the update and patch status to a node.
-func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) client.NodeView {
+func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) apiv1.NodeView {
 	g, _ := a.view().Group(n.Spec.Group)
-	return client.NodeView{Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now())}
+	return apiv1.NodeView{Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now())}
 }
 
 // NodeUpdateInput is the request to update a node.
 type NodeUpdateInput struct {
 	IDPath
-	Body client.NodeUpdate
+	Body apiv1.NodeUpdate
 }
 
 func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.Node], error) {
@@ -109,8 +109,8 @@ func (a *API) nodeRevoke(ctx context.Context, in *IDPath) (*Body[Empty], error) 
 	return &Body[Empty]{}, err
 }
 
-func (a *API) groupList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Group]], error) {
-	return &Body[client.Page[fleet.Group]]{Body: client.Page[fleet.Group]{Items: a.view().Groups()}}, nil
+func (a *API) groupList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Group]], error) {
+	return &Body[apiv1.Page[fleet.Group]]{Body: apiv1.Page[fleet.Group]{Items: a.view().Groups()}}, nil
 }
 
 // GroupPath identifies a node group.
@@ -154,12 +154,12 @@ func (a *API) registerGroupKeys() {
 	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Rekey a node group after a node compromise: start a new key epoch and renew its certificates with new private keys", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).withStatus(http.StatusOK), a.groupRekey)
 }
 
-func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[client.GroupKeys], error) {
+func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[apiv1.GroupKeys], error) {
 	v := a.view()
 	if _, ok := v.Group(name); !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
 	}
-	k := client.GroupKeys{GroupEpoch: v.Epoch(name), Origins: []client.OriginKey{}}
+	k := apiv1.GroupKeys{GroupEpoch: v.Epoch(name), Origins: []apiv1.OriginKey{}}
 	k.Next = k.Since.Add(fleet.EpochLifetime)
 	for tenant := range v.TenantsOf(name) {
 		for _, h := range v.HostsOf(tenant.ID) {
@@ -169,21 +169,21 @@ func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[client.GroupKeys], err
 		}
 		for _, c := range v.OriginCertsOfTenant(tenant.ID) {
 			if k.OriginNeedsRekey(c.OriginCert) {
-				k.Origins = append(k.Origins, client.OriginKey{Tenant: c.Tenant, Host: c.Host, Origin: c.Origin})
+				k.Origins = append(k.Origins, apiv1.OriginKey{Tenant: c.Tenant, Host: c.Host, Origin: c.Origin})
 			}
 		}
 	}
-	return &Body[client.GroupKeys]{Body: k}, nil
+	return &Body[apiv1.GroupKeys]{Body: k}, nil
 }
 
-func (a *API) groupKeys(_ context.Context, in *GroupRead) (*Body[client.GroupKeys], error) {
+func (a *API) groupKeys(_ context.Context, in *GroupRead) (*Body[apiv1.GroupKeys], error) {
 	return a.groupKeyStatus(fleet.GroupName(in.Name))
 }
 
 // GroupRekeyInput is the request to rekey a node group.
 type GroupRekeyInput struct {
 	GroupPath
-	Body client.GroupRekey
+	Body apiv1.GroupRekey
 }
 
 func (a *API) groupRekey(ctx context.Context, in *GroupRekeyInput) (*Body[fleet.GroupEpoch], error) {

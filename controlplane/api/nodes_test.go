@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -39,7 +39,7 @@ func TestGroupOwner_RejectsOtherTenants(t *testing.T) {
 			}
 		})
 	}
-	var nodes client.Page[client.NodeView]
+	var nodes apiv1.Page[apiv1.NodeView]
 	owner.call("GET", "/v1/nodes", nil).want(200).into(&nodes)
 	if len(nodes.Items) != 1 {
 		t.Errorf("the owner lists %d nodes, want 1", len(nodes.Items))
@@ -68,7 +68,7 @@ func TestHostRegions_StayInTheGroup(t *testing.T) {
 	node, _ := f.members[0].state.Read().Node("n1")
 	in := claimOf("example.com")
 	in.Regions = []fleet.RegionName{node.Spec.Region}
-	var h client.HostView
+	var h apiv1.HostView
 	f.at(0, f.tenant("other", "")).call("POST", "/v1/tenants/other/hosts", in).want(201).into(&h)
 	if got := f.members[0].state.Read().EdgeAddresses(h.Host); len(got) != 0 {
 		t.Errorf("edge addresses = %v, want none", got)
@@ -89,26 +89,26 @@ func TestGroupRekey(t *testing.T) {
 	f.propose(command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: fleet.OriginCert{
 		Host: "www.acme.example", Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, Chain: "chain", SPKI: "spki", NotAfter: time.Now().Add(24 * time.Hour),
 	}, Key: shown}})
-	var k client.GroupKeys
+	var k apiv1.GroupKeys
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
 	if k.Number != 1 || k.Cause != fleet.EpochFirst || k.Waiting != 0 || len(k.Origins) != 0 || !k.Next.Equal(k.Since.Add(fleet.EpochLifetime)) {
 		t.Errorf("%+v", k)
 	}
 
 	// Rekey through a follower.
-	f.at(1, f.operator).with("Edgefleet-Reason", "n7 was stolen").call("POST", "/v1/groups/default/rekey", client.GroupRekey{}).want(200)
+	f.at(1, f.operator).with("Edgefleet-Reason", "n7 was stolen").call("POST", "/v1/groups/default/rekey", apiv1.GroupRekey{}).want(200)
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
 	if k.Number != 2 || k.Cause != fleet.EpochRekey || k.Waiting != 1 || k.RekeyedAt.IsZero() {
 		t.Errorf("%+v", k)
 	}
-	if d := cmp.Diff([]client.OriginKey{{Tenant: "acme", Host: "www.acme.example", Origin: "https://203.0.113.1"}}, k.Origins); d != "" {
+	if d := cmp.Diff([]apiv1.OriginKey{{Tenant: "acme", Host: "www.acme.example", Origin: "https://203.0.113.1"}}, k.Origins); d != "" {
 		t.Errorf("exposed origin certificates (-want +got):\n%s", d)
 	}
 	last := f.audit()[len(f.audit())-1]
 	if last.Operation != "group_rekey" || last.Object != "group/default/keys" || last.Reason != "n7 was stolen" {
 		t.Errorf("%+v", last)
 	}
-	f.op().call("POST", "/v1/groups/default/rekey", client.GroupRekey{EpochOnly: true}).want(200)
+	f.op().call("POST", "/v1/groups/default/rekey", apiv1.GroupRekey{EpochOnly: true}).want(200)
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
 	if k.Number != 3 || k.Waiting != 1 {
 		t.Errorf("%+v", k)
@@ -131,9 +131,9 @@ func TestGroupRekey_Authorization(t *testing.T) {
 	f := open(t, 1)
 	tenant := f.tenant("acme", fleet.SecurityEdge)
 	before := f.entries()
-	f.at(0, tenant).call("POST", "/v1/groups/default/rekey", client.GroupRekey{}).want(403)
+	f.at(0, tenant).call("POST", "/v1/groups/default/rekey", apiv1.GroupRekey{}).want(403)
 	f.at(0, tenant).call("GET", "/v1/groups/default/keys", nil).want(403)
-	f.op().call("POST", "/v1/groups/nowhere/rekey", client.GroupRekey{}).want(404)
+	f.op().call("POST", "/v1/groups/nowhere/rekey", apiv1.GroupRekey{}).want(404)
 	f.op().call("GET", "/v1/groups/nowhere/keys", nil).want(404)
 	if f.entries() != before {
 		t.Error("a rejected request was logged")
@@ -150,7 +150,7 @@ func TestNodeList_OverduePatches(t *testing.T) {
 	}
 	client1 := f.groupOf("hybrid", fleet.Hybrid, "n2", "n3")
 	for token, want := range map[string]map[fleet.NodeID]fleet.Party{f.op().token: {"n1": fleet.Vendor, "n2": fleet.Client}, client1: {"n2": fleet.Client}} {
-		var late client.Page[client.NodeView]
+		var late apiv1.Page[apiv1.NodeView]
 		f.at(0, token).call("GET", "/v1/nodes?overdue=true", nil).want(200).into(&late)
 		got := map[fleet.NodeID]fleet.Party{}
 		for _, n := range late.Items {
@@ -160,7 +160,7 @@ func TestNodeList_OverduePatches(t *testing.T) {
 			t.Errorf("got overdue nodes %v, want %v", got, want)
 		}
 	}
-	var shown client.NodeView
+	var shown apiv1.NodeView
 	f.at(0, client1).call("GET", "/v1/nodes/n3", nil).want(200).into(&shown)
 	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.RequiredAction == "" {
 		t.Errorf("got %+v, want pending updates that are not overdue", shown.Patching)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -54,7 +54,7 @@ func (a *API) errorResponses(op operation, body bool) map[string]*huma.Response 
 		codes = append(codes, http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType)
 	}
 	codes = append(codes, http.StatusServiceUnavailable)
-	schema := a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[client.Problem](), true, "Problem")
+	schema := a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apiv1.Problem](), true, "Problem")
 	out := map[string]*huma.Response{}
 	for _, code := range codes {
 		out[strconv.Itoa(code)] = &huma.Response{

@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -364,8 +364,8 @@ func propose[T any](ctx context.Context, a *API, b command.Body) (T, error) {
 }
 
 // page builds a page from up to limit+1 items. The extra item signals a next page.
-func page[T any](items []T, limit int, id func(T) string) *Body[client.Page[T]] {
-	p := client.Page[T]{Items: items}
+func page[T any](items []T, limit int, id func(T) string) *Body[apiv1.Page[T]] {
+	p := apiv1.Page[T]{Items: items}
 	if len(items) > limit {
 		p.Items = items[:limit]
 		p.Next = id(p.Items[limit-1])
@@ -373,5 +373,5 @@ func page[T any](items []T, limit int, id func(T) string) *Body[client.Page[T]] 
 	if p.Items == nil {
 		p.Items = []T{}
 	}
-	return &Body[client.Page[T]]{Body: p}
+	return &Body[apiv1.Page[T]]{Body: p}
 }

@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -30,29 +30,29 @@ func (a *API) registerOrigins() {
 	handle(a, op("origin-certificate-delete", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate/delete", "Remove an origin's client certificate and return it", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertDelete).withStatus(http.StatusOK), a.originCertDelete)
 }
 
-func (a *API) originList(_ context.Context, in *HostRead) (*Body[client.OriginViews], error) {
+func (a *API) originList(_ context.Context, in *HostRead) (*Body[apiv1.OriginViews], error) {
 	h, err := a.host(in.HostPath)
 	if err != nil {
 		return nil, err
 	}
 	v := a.view()
-	out := client.OriginViews{Host: h.Name, Origins: []client.OriginView{}, Nodes: []fleet.NodeID{}}
+	out := apiv1.OriginViews{Host: h.Name, Origins: []apiv1.OriginView{}, Nodes: []fleet.NodeID{}}
 	health := a.originHealth(h, &out)
 	for _, o := range h.Spec.Origins {
-		view := client.OriginView{Origin: o}
+		view := apiv1.OriginView{Origin: o}
 		if c, ok := v.OriginCert(h.Name, o.URL); ok {
 			view.Certificate = &c.OriginCert
 		}
 		view.Outages = health(o)
 		out.Origins = append(out.Origins, view)
 	}
-	return &Body[client.OriginViews]{Body: out}, nil
+	return &Body[apiv1.OriginViews]{Body: out}, nil
 }
 
 // OriginCertInput is the request to set an origin's client certificate.
 type OriginCertInput struct {
 	HostPath
-	Body client.OriginCertSet
+	Body apiv1.OriginCertSet
 }
 
 func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fleet.OriginCert], error) {
@@ -87,7 +87,7 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 // OriginCertDeleteInput is the request to remove an origin's client certificate.
 type OriginCertDeleteInput struct {
 	HostPath
-	Body client.OriginCertDelete
+	Body apiv1.OriginCertDelete
 }
 
 func (a *API) originCertDelete(ctx context.Context, in *OriginCertDeleteInput) (*Body[fleet.OriginCert], error) {
@@ -108,9 +108,9 @@ func certNames(c *x509.Certificate) (subject, issuer string) {
 
 // originHealth adds the recently reporting nodes that serve h to views, and returns a function that lists an origin's
 // outages. The data comes from the nodes' latest reports, a few seconds old, and is not replicated.
-func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.Origin) []client.OriginOutage {
+func (a *API) originHealth(h fleet.Host, views *apiv1.OriginViews) func(fleet.Origin) []apiv1.OriginOutage {
 	if a.o.OriginOutages == nil {
-		return func(fleet.Origin) []client.OriginOutage { return nil }
+		return func(fleet.Origin) []apiv1.OriginOutage { return nil }
 	}
 	v := a.view()
 	tenant, _ := v.Tenant(h.Tenant)
@@ -121,7 +121,7 @@ func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.O
 		}
 	}
 	resolved, _ := v.HostOrigins(h.Name)
-	return func(o fleet.Origin) (out []client.OriginOutage) {
+	return func(o fleet.Origin) (out []apiv1.OriginOutage) {
 		servers := map[string]bool{}
 		for _, url := range o.ServersOf(resolved) {
 			if e, err := (fleet.Origin{URL: url}).Parse(); err == nil {
@@ -131,7 +131,7 @@ func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.O
 		for _, id := range views.Nodes {
 			for _, s := range outages[id] {
 				if servers[s.Server] {
-					out = append(out, client.OriginOutage{Node: id, Server: s.Server, Reason: s.Reason, Since: s.Since})
+					out = append(out, apiv1.OriginOutage{Node: id, Server: s.Server, Reason: s.Reason, Since: s.Since})
 				}
 			}
 		}
@@ -148,7 +148,7 @@ const (
 
 // parseOriginCert validates an origin client certificate and returns it with its key in PKCS #8 DER. Errors never
 // include key material.
-func parseOriginCert(in client.OriginCertSet, now time.Time) (fleet.OriginCert, []byte, error) {
+func parseOriginCert(in apiv1.OriginCertSet, now time.Time) (fleet.OriginCert, []byte, error) {
 	chain, text, err := parseChain(in.Certificate)
 	if err != nil {
 		return fleet.OriginCert{}, nil, err

@@ -19,7 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -71,11 +71,11 @@ func TestOriginCert_SetAndDelete(t *testing.T) {
 	const path, origin = "/v1/tenants/acme/hosts/www.acme.example/origins", "https://203.0.113.1"
 	f := open(t, 2)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: origin}, {URL: "http://203.0.113.2"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: origin}, {URL: "http://203.0.113.2"}}}).want(201)
 
 	chain, key := clientCert(t, nil)
 	var got fleet.OriginCert
-	acme.with("Edgefleet-Reason", "the origin wants one").call("POST", path+"/certificate", client.OriginCertSet{Origin: origin, Certificate: "comment\n" + chain, Key: key}).want(200).into(&got)
+	acme.with("Edgefleet-Reason", "the origin wants one").call("POST", path+"/certificate", apiv1.OriginCertSet{Origin: origin, Certificate: "comment\n" + chain, Key: key}).want(200).into(&got)
 	if got.Generation != 1 || got.Chain != chain || got.Subject != "CN=edge.acme.example" || got.Issuer != "CN=origins" || got.Serial != "4d" || len(got.SPKI) != 64 || time.Until(got.NotAfter) > time.Hour {
 		t.Errorf("%+v", got)
 	}
@@ -105,15 +105,15 @@ func TestOriginCert_SetAndDelete(t *testing.T) {
 
 	// Replace it through a follower.
 	chain, key = clientCert(t, nil)
-	f.at(1, f.operator).call("POST", path+"/certificate", client.OriginCertSet{Origin: origin, Certificate: chain, Key: key}).want(200).into(&got)
-	var views client.OriginViews
+	f.at(1, f.operator).call("POST", path+"/certificate", apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}).want(200).into(&got)
+	var views apiv1.OriginViews
 	acme.call("GET", path, nil).want(200).into(&views)
 	if got.Generation != 2 || len(views.Origins) != 2 || views.Origins[0].Certificate == nil || views.Origins[0].Certificate.SPKI != got.SPKI || views.Origins[1].Certificate != nil {
 		t.Errorf("%+v %+v", got, views)
 	}
-	acme.call("POST", path+"/certificate/delete", client.OriginCertDelete{Origin: origin}).want(200)
-	acme.call("POST", path+"/certificate/delete", client.OriginCertDelete{Origin: origin}).want(404)
-	views = client.OriginViews{}
+	acme.call("POST", path+"/certificate/delete", apiv1.OriginCertDelete{Origin: origin}).want(200)
+	acme.call("POST", path+"/certificate/delete", apiv1.OriginCertDelete{Origin: origin}).want(404)
+	views = apiv1.OriginViews{}
 	acme.call("GET", path, nil).want(200).into(&views)
 	if views.Origins[0].Certificate != nil {
 		t.Errorf("%+v", views)
@@ -124,7 +124,7 @@ func TestOriginCert_Validation(t *testing.T) {
 	const origin = "https://203.0.113.1"
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: origin}, {URL: "http://203.0.113.2"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: origin}, {URL: "http://203.0.113.2"}}}).want(201)
 	good, key := clientCert(t, nil)
 	other, otherKey := clientCert(t, nil)
 	first := func(chain string) string {
@@ -134,31 +134,31 @@ func TestOriginCert_Validation(t *testing.T) {
 	must(t, err)
 	small, err := ecdsa.GenerateKey(elliptic.P224(), rand.Reader)
 	must(t, err)
-	changed := func(change func(*x509.Certificate)) client.OriginCertSet {
+	changed := func(change func(*x509.Certificate)) apiv1.OriginCertSet {
 		chain, key := clientCert(t, change)
-		return client.OriginCertSet{Origin: origin, Certificate: chain, Key: key}
+		return apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}
 	}
 	for name, tc := range map[string]struct {
-		in     client.OriginCertSet
+		in     apiv1.OriginCertSet
 		status int
 		want   string
 	}{
-		"mismatched key":               {client.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not match the first certificate"},
-		"a chain in the wrong order":   {client.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not match the first certificate"},
-		"unrelated CA":                 {client.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
+		"mismatched key":               {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not match the first certificate"},
+		"a chain in the wrong order":   {apiv1.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not match the first certificate"},
+		"unrelated CA":                 {apiv1.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
 		"an expired certificate":       {changed(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), 422, "expired at"},
 		"not yet valid":                {changed(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(30 * time.Minute) }), 422, "not valid before"},
 		"server certificate":           {changed(func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }), 422, "clientAuth"},
 		"CA certificate":               {changed(func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), 422, "is a CA certificate"},
-		"a weak key":                   {client.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
-		"a key on a small curve":       {client.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
-		"a key among the certificates": {client.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "include a private key"},
-		"no key":                       {client.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "provide the private key"},
-		"an encrypted key":             {client.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
-		"no certificate":               {client.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
-		"too long a chain":             {client.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
-		"unknown origin":               {client.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
-		"an origin without TLS":        {client.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
+		"a weak key":                   {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
+		"a key on a small curve":       {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
+		"a key among the certificates": {apiv1.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "include a private key"},
+		"no key":                       {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "provide the private key"},
+		"an encrypted key":             {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
+		"no certificate":               {apiv1.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
+		"too long a chain":             {apiv1.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
+		"unknown origin":               {apiv1.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
+		"an origin without TLS":        {apiv1.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := acme.call("POST", "/v1/tenants/acme/hosts/www.acme.example/origins/certificate", tc.in).want(tc.status)
@@ -175,7 +175,7 @@ func TestOriginCert_Validation(t *testing.T) {
 func TestOriginList_Outages(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "https://203.0.113.2"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "https://203.0.113.2"}}}).want(201)
 	for _, id := range []fleet.NodeID{"n1", "n2"} {
 		join := fleet.TokenID("j-" + string(id))
 		f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: join, Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: make([]byte, fleet.HashBytes)}})
@@ -188,12 +188,12 @@ func TestOriginList_Outages(t *testing.T) {
 			"foreign": {{Host: h, Server: "203.0.113.1:443", Reason: "tls", Since: since}},
 		}, []fleet.NodeID{"foreign", "n1"}
 	}
-	var got client.OriginViews
+	var got apiv1.OriginViews
 	acme.call("GET", "/v1/tenants/acme/hosts/www.acme.example/origins", nil).want(200).into(&got)
 	if diff := cmp.Diff([]fleet.NodeID{"n1"}, got.Nodes); diff != "" {
 		t.Errorf("reporting nodes (-want +got): %s", diff)
 	}
-	want := []client.OriginView{{Origin: fleet.Origin{URL: "https://203.0.113.1"}}, {Origin: fleet.Origin{URL: "https://203.0.113.2"}, Outages: []client.OriginOutage{{Node: "n1", Server: "203.0.113.2:443", Reason: "dial", Since: since}}}}
+	want := []apiv1.OriginView{{Origin: fleet.Origin{URL: "https://203.0.113.1"}}, {Origin: fleet.Origin{URL: "https://203.0.113.2"}, Outages: []apiv1.OriginOutage{{Node: "n1", Server: "203.0.113.2:443", Reason: "dial", Since: since}}}}
 	if diff := cmp.Diff(want, got.Origins); diff != "" {
 		t.Error(diff)
 	}
@@ -204,5 +204,5 @@ func TestHostCreate_ValidatesOriginCA(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	bad := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("no certificate")}))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1", CA: bad}}}).want(422)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1", CA: bad}}}).want(422)
 }

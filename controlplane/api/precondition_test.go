@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -47,9 +47,9 @@ func TestPrecondition_IfMatch(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	f.node("n1", 1)
-	red.call("POST", "/v1/tenants/red/hosts", client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}).want(201)
+	red.call("POST", "/v1/tenants/red/hosts", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}).want(201)
 	op := f.op()
-	op.call("POST", "/v1/tenants/red/rules", client.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}).want(201)
+	op.call("POST", "/v1/tenants/red/rules", apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}).want(201)
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/g1", `{"form":"hybrid"}`).want(200)
 	for _, test := range []struct{ method, path, body string }{
 		{"PATCH", "/v1/tenants/red", `{"name":"new"}`},

@@ -10,7 +10,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -22,7 +22,7 @@ const (
 
 // problemError adapts a Problem and its response headers to huma.
 type problemError struct {
-	*client.Problem
+	*apiv1.Problem
 	header http.Header
 }
 
@@ -37,7 +37,7 @@ func (problemError) ContentType(string) string { return typeProblem }
 
 // newProblem returns a problem with an explicit status.
 func newProblem(status int, kind, field, detail string) problemError {
-	return problemError{&client.Problem{
+	return problemError{&apiv1.Problem{
 		Type: problemType + kind, Title: http.StatusText(status), Status: status, Detail: detail, Kind: kind, Field: field,
 	}, http.Header{}}
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -86,7 +86,7 @@ func TestProblem_NoLeader(t *testing.T) {
 	f.tenant("red", "")
 	f.lead("")
 	for _, call := range []struct{ method, path string }{{"GET", "/v1/tenants"}, {"POST", "/v1/tenants"}} {
-		a := f.op().call(call.method, call.path, client.TenantCreate{ID: "x"}).want(503)
+		a := f.op().call(call.method, call.path, apiv1.TenantCreate{ID: "x"}).want(503)
 		if a.Kind != "unavailable" || a.header.Get("Retry-After") != "1" {
 			t.Errorf("%s: %s, Retry-After %q", call.method, a.body, a.header.Get("Retry-After"))
 		}
@@ -104,19 +104,19 @@ func TestProblem_NoLeader(t *testing.T) {
 	f.log.fail = fleet.NewError(fleet.ErrUnavailable, "", "leadership was lost")
 	f.log.mu.Unlock()
 	for _, method := range []string{"GET", "POST"} {
-		if a := f.op().call(method, "/v1/tenants", client.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
+		if a := f.op().call(method, "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
 			t.Errorf("%s: Retry-After %q", method, a.header.Get("Retry-After"))
 		}
 	}
 	f.log.mu.Lock()
 	f.log.fail = errors.New("secret-detail")
 	f.log.mu.Unlock()
-	a := f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(500)
+	a := f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(500)
 	if strings.Contains(string(a.body), "secret-detail") || !strings.Contains(f.members[0].logs.String(), a.RequestID) {
 		t.Errorf("internal error leaked details: %s", a.body)
 	}
 	must(t, f.members[0].server.Close())
-	if a := f.at(1, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
+	if a := f.at(1, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
 		t.Errorf("unreachable leader: %s", a.body)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -63,14 +63,14 @@ func (a *API) published() (updates.Published, error) {
 	return p, nil
 }
 
-func (a *API) releaseList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.NodeRelease]], error) {
+func (a *API) releaseList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.NodeRelease]], error) {
 	p, _ := a.view().NodeReleases()
-	list := []client.NodeRelease{}
+	list := []apiv1.NodeRelease{}
 	for _, r := range p.Releases() {
 		_, d, _ := p.Release(r.Version)
-		list = append(list, client.NodeRelease{NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version), Ring: p.Promotions[r.Version].Ring})
+		list = append(list, apiv1.NodeRelease{NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version), Ring: p.Promotions[r.Version].Ring})
 	}
-	return &Body[client.Page[client.NodeRelease]]{Body: client.Page[client.NodeRelease]{Items: list}}, nil
+	return &Body[apiv1.Page[apiv1.NodeRelease]]{Body: apiv1.Page[apiv1.NodeRelease]{Items: list}}, nil
 }
 
 func (a *API) releaseRepository(_ context.Context, _ *ReadQuery) (*Body[updates.Repository], error) {
@@ -102,7 +102,7 @@ func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Bod
 // ReleaseEndInput is the request to set a release's end of life.
 type ReleaseEndInput struct {
 	Version string `path:"version" maxLength:"40" doc:"Release version, such as 1.4.2."`
-	Body    client.ReleaseEndOfLife
+	Body    apiv1.ReleaseEndOfLife
 }
 
 func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[updates.Summary], error) {
@@ -122,14 +122,14 @@ func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[update
 	return &Body[updates.Summary]{Body: summary}, err
 }
 
-func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.ReleaseKey]], error) {
+func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.ReleaseKey]], error) {
 	list, err := a.releaseKeys()
-	return &Body[client.Page[client.ReleaseKey]]{Body: client.Page[client.ReleaseKey]{Items: list}}, err
+	return &Body[apiv1.Page[apiv1.ReleaseKey]]{Body: apiv1.Page[apiv1.ReleaseKey]{Items: list}}, err
 }
 
 // releaseKeys returns the online keys, newest first.
-func (a *API) releaseKeys() ([]client.ReleaseKey, error) {
-	list := []client.ReleaseKey{}
+func (a *API) releaseKeys() ([]apiv1.ReleaseKey, error) {
+	list := []apiv1.ReleaseKey{}
 	for _, e := range a.view().EntriesBelow(keys.ReleaseKeyPrefix) {
 		k, err := a.releaseKey(e)
 		if err != nil {
@@ -137,16 +137,16 @@ func (a *API) releaseKeys() ([]client.ReleaseKey, error) {
 		}
 		list = append(list, k)
 	}
-	slices.SortFunc(list, func(x, y client.ReleaseKey) int { return y.CreatedAt.Compare(x.CreatedAt) })
+	slices.SortFunc(list, func(x, y apiv1.ReleaseKey) int { return y.CreatedAt.Compare(x.CreatedAt) })
 	return list, nil
 }
 
-func (a *API) releaseKey(e fleet.Entry) (client.ReleaseKey, error) {
+func (a *API) releaseKey(e fleet.Entry) (apiv1.ReleaseKey, error) {
 	pub, err := keys.ReleaseKey(e)
 	if err != nil {
-		return client.ReleaseKey{}, err
+		return apiv1.ReleaseKey{}, err
 	}
-	k := client.ReleaseKey{Key: base64.StdEncoding.EncodeToString(pub), CreatedAt: e.UpdatedAt}
+	k := apiv1.ReleaseKey{Key: base64.StdEncoding.EncodeToString(pub), CreatedAt: e.UpdatedAt}
 	if p, ok := a.view().NodeReleases(); ok {
 		roles, err := p.Repository.Roles()
 		if err != nil {
@@ -157,7 +157,7 @@ func (a *API) releaseKey(e fleet.Entry) (client.ReleaseKey, error) {
 	return k, nil
 }
 
-func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[client.ReleaseKey], error) {
+func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[apiv1.ReleaseKey], error) {
 	e, err := a.o.Keys.NewReleaseKey()
 	if err != nil {
 		return nil, err
@@ -167,11 +167,11 @@ func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[client.R
 	}
 	e, _ = a.view().Entry(e.Key)
 	k, err := a.releaseKey(e)
-	return &Body[client.ReleaseKey]{Body: k}, err
+	return &Body[apiv1.ReleaseKey]{Body: k}, err
 }
 
-func (a *API) releaseFileList(_ context.Context, _ *struct{}) (*Body[client.StoredFiles], error) {
-	stored := client.StoredFiles{Digests: []fleet.Digest{}}
+func (a *API) releaseFileList(_ context.Context, _ *struct{}) (*Body[apiv1.StoredFiles], error) {
+	stored := apiv1.StoredFiles{Digests: []fleet.Digest{}}
 	p, _ := a.view().NodeReleases()
 	for _, r := range p.Releases() {
 		for _, c := range r.Contents() {
@@ -180,7 +180,7 @@ func (a *API) releaseFileList(_ context.Context, _ *struct{}) (*Body[client.Stor
 			}
 		}
 	}
-	return &Body[client.StoredFiles]{Body: stored}, nil
+	return &Body[apiv1.StoredFiles]{Body: stored}, nil
 }
 
 // MetadataInput identifies a TUF metadata file.
@@ -258,7 +258,7 @@ func (a *API) registerRings() {
 // ReleasePromoteInput is the request to promote a release.
 type ReleasePromoteInput struct {
 	Version string `path:"version" maxLength:"40" doc:"Release version, such as 1.4.2."`
-	Body    client.ReleasePromote
+	Body    apiv1.ReleasePromote
 }
 
 func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Body[updates.Summary], error) {
@@ -313,11 +313,11 @@ func (a *API) registerReleaseFindings() {
 	handle(a, op("finding-close", http.MethodPost, "/v1/release-findings/{release}/{name}/close", "Close a vulnerability finding with a reason", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingClose).withStatus(http.StatusOK), a.findingClose)
 }
 
-func (a *API) findingList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.ReleaseFinding]], error) {
-	return &Body[client.Page[fleet.ReleaseFinding]]{Body: client.Page[fleet.ReleaseFinding]{Items: append([]fleet.ReleaseFinding{}, a.view().ReleaseFindings()...)}}, nil
+func (a *API) findingList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.ReleaseFinding]], error) {
+	return &Body[apiv1.Page[fleet.ReleaseFinding]]{Body: apiv1.Page[fleet.ReleaseFinding]{Items: append([]fleet.ReleaseFinding{}, a.view().ReleaseFindings()...)}}, nil
 }
 
-func (a *API) findingAdd(ctx context.Context, in *Input[client.ReleaseFindingAdd]) (*Body[fleet.ReleaseFinding], error) {
+func (a *API) findingAdd(ctx context.Context, in *Input[apiv1.ReleaseFindingAdd]) (*Body[fleet.ReleaseFinding], error) {
 	b := in.Body
 	f, err := propose[fleet.ReleaseFinding](ctx, a, command.ReleaseFindingPut{Finding: fleet.ReleaseFinding{Release: b.Release, Name: b.Name, Severity: b.Severity, Note: b.Note}})
 	return &Body[fleet.ReleaseFinding]{Body: f}, err

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
@@ -24,7 +24,7 @@ var offlineKey = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize
 var workerBinary = []byte("program")
 
 // repository returns a signed repository with the given versions and online key.
-func repository(t *testing.T, online client.ReleaseKey, versions ...string) updates.Repository {
+func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) updates.Repository {
 	t.Helper()
 	pub, _ := offlineKey.Public().(ed25519.PublicKey)
 	key, err := updates.ParsePublicKey(online.Key)
@@ -54,7 +54,7 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	host := f.at(0, "", f.nodeCert("n1"))
 	host.call("GET", "/v1/edge/updates/timestamp.json", nil).want(404)
 
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	one := repository(t, online, "1.0.0")
 	unsigned, err := one.Withdraw("1.0.0", time.Now().AddDate(1, 0, 0))
@@ -96,7 +96,7 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	if got := host.with("Range", "bytes=4-").call("GET", edge, nil).want(206); string(got.body) != "ram" || got.header.Get("Content-Range") != "bytes 4-6/7" {
 		t.Errorf("got %q, %s", got.body, got.header.Get("Content-Range"))
 	}
-	var stored client.StoredFiles
+	var stored apiv1.StoredFiles
 	member := f.at(0, "", f.memberCert("m1"))
 	member.call("GET", "/v1/cluster/release-files", nil).want(200).into(&stored)
 	if len(stored.Digests) != 1 || string(member.call("GET", "/v1/cluster"+path, nil).want(200).body) != "program" {
@@ -111,7 +111,7 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 func TestReleasePublish_RejectsRollback(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	one := repository(t, online, "1.0.0")
 	two := addRelease(t, one, "1.1.0")
@@ -125,24 +125,24 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	op.call("POST", "/v1/releases", two).want(200)
 
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	op.call("POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(200)
-	op.call("POST", "/v1/releases/3.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(404)
+	op.call("POST", "/v1/releases/1.0.0/end-of-life", apiv1.ReleaseEndOfLife{At: end}).want(200)
+	op.call("POST", "/v1/releases/3.0.0/end-of-life", apiv1.ReleaseEndOfLife{At: end}).want(404)
 	var fetched updates.Repository
 	op.call("GET", "/v1/releases/repository", nil).want(200).into(&fetched)
 	op.call("POST", "/v1/releases", addRelease(t, fetched, "1.2.0")).want(200)
-	var list client.Page[client.NodeRelease]
+	var list apiv1.Page[apiv1.NodeRelease]
 	op.call("GET", "/v1/releases", nil).want(200).into(&list)
 	if len(list.Items) != 3 || list.Items[0].Version != "1.2.0" || !list.Items[2].SupportedUntil.Equal(end) || list.Items[0].Available {
 		t.Errorf("%+v", list.Items)
 	}
 
 	// After losing all keys, publishing requires an explicit reset.
-	var next client.ReleaseKey
+	var next apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&next)
 	fresh := repository(t, next, "2.0.0")
 	op.call("POST", "/v1/releases", fresh).want(409)
 	op.call("POST", "/v1/releases?reset=true", fresh).want(200)
-	var keys client.Page[client.ReleaseKey]
+	var keys apiv1.Page[apiv1.ReleaseKey]
 	op.call("GET", "/v1/release-keys", nil).want(200).into(&keys)
 	for _, k := range keys.Items {
 		if k.Trusted != (k.Key == next.Key) {
@@ -172,8 +172,8 @@ func dedicated(t *testing.T) (f *fixture, bank testClient) {
 // wantBlocked checks why a rollout to the bank's nodes is blocked or waiting. An empty want means it is neither.
 func (f *fixture) wantBlocked(version string, emergency bool, want string) {
 	f.t.Helper()
-	var p client.RolloutPlan
-	f.op().call("POST", "/v1/rollouts/plan", client.RolloutRequest{Group: "bank", Release: version, Emergency: emergency}).want(200).into(&p)
+	var p apiv1.RolloutPlan
+	f.op().call("POST", "/v1/rollouts/plan", apiv1.RolloutRequest{Group: "bank", Release: version, Emergency: emergency}).want(200).into(&p)
 	if got := strings.Join(p.Blockers, "; ") + p.WaitingFor; !strings.Contains(got, want) || want == "" && got != "" {
 		f.t.Errorf("release %s: got blockers %q, want %q", version, got, want)
 	}
@@ -191,13 +191,13 @@ func TestReleasePromote_Rings(t *testing.T) {
 	op.call("POST", promote, `{}`).want(409)
 
 	var r fleet.NodeRollout
-	op.call("POST", "/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}).want(201).into(&r)
+	op.call("POST", "/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}).want(201).into(&r)
 	f.activate(r.ID)
 	f.propose(command.NodeRolloutAdvance{ID: r.ID, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutSucceeded}}})
-	op.call("POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
+	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
 	op.call("POST", promote, `{}`).want(409)
 	bank.call("POST", promote, `{}`).want(403)
-	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(200)
+	op.call("POST", promote, apiv1.ReleasePromote{IgnoreFindings: true}).want(200)
 	if last := f.audit()[len(f.audit())-1]; !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("got audit entry %s", last.After)
 	}
@@ -206,10 +206,10 @@ func TestReleasePromote_Rings(t *testing.T) {
 	// The higher ring applies. Promotion can pass an empty ring but not the bank's.
 	bank.call("PUT", "/v1/tenants/bank/update-policy", fleet.UpdatePolicy{Ring: 2}).want(200)
 	f.wantBlocked("1.0.0", false, "is in ring 2")
-	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(200)
-	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(409)
+	op.call("POST", promote, apiv1.ReleasePromote{IgnoreFindings: true}).want(200)
+	op.call("POST", promote, apiv1.ReleasePromote{IgnoreFindings: true}).want(409)
 
-	op.call("POST", "/v1/freezes", client.FreezeCreate{Only: "1.0.0", Expires: time.Now().Add(time.Hour)}).want(201)
+	op.call("POST", "/v1/freezes", apiv1.FreezeCreate{Only: "1.0.0", Expires: time.Now().Add(time.Hour)}).want(201)
 	f.wantBlocked("1.0.0", true, "ticket 7")
 	f.wantBlocked("1.1.0", true, "")
 }
@@ -235,7 +235,7 @@ func TestTenantUpdatePolicy(t *testing.T) {
 	}
 	f.at(0, f.tenant("other", fleet.SecurityEdge)).call("PUT", policyPath, `{}`).want(404)
 
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "guest", Group: "bank"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "guest", Group: "bank"}).want(201)
 	f.wantBlocked("1.1.0", false, "")
 	bank.call("PUT", policyPath, fleet.UpdatePolicy{HoldUntil: later}).want(409)
 }

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -153,7 +153,7 @@ func (a *API) registerSettle() {
 	handle(a, op("cluster-token-uses", http.MethodPost, "/v1/cluster/token-uses", "Report token usage to the leader", membersOnly, fleet.PermMember, fleet.DutyAccess).withStatus(http.StatusOK), a.tokenUses)
 }
 
-func (a *API) settleLocal(ctx context.Context, in *Input[client.Settle]) (*Body[Empty], error) {
+func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[Empty], error) {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	for {
@@ -170,11 +170,11 @@ func (a *API) settleLocal(ctx context.Context, in *Input[client.Settle]) (*Body[
 
 // settle waits until every reachable member has applied index, after which none accepts the tokens revoked up to it. An
 // unconfirmed member may still accept them for stale reads until it regains contact with the leader.
-func (a *API) settle(ctx context.Context, index uint64) client.Settled {
+func (a *API) settle(ctx context.Context, index uint64) apiv1.Settled {
 	a.sweepSessions()
 	ctx, cancel := context.WithTimeout(ctx, a.settleTimeout)
 	defer cancel()
-	out := client.Settled{Confirmed: []fleet.MemberID{a.o.Member}, Unconfirmed: []fleet.MemberID{}}
+	out := apiv1.Settled{Confirmed: []fleet.MemberID{a.o.Member}, Unconfirmed: []fleet.MemberID{}}
 	suffrage, err := a.o.Consensus.Suffrage()
 	if err != nil {
 		a.o.Telemetry.Logger.WarnContext(ctx, "failed to read Raft configuration", "err", err)
@@ -186,7 +186,7 @@ func (a *API) settle(ctx context.Context, index uint64) client.Settled {
 			continue
 		}
 		wg.Go(func() {
-			err := a.postToMember(ctx, m, "/v1/cluster/settle", client.Settle{Index: index})
+			err := a.postToMember(ctx, m, "/v1/cluster/settle", apiv1.Settle{Index: index})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -258,10 +258,10 @@ func (u *tokenUsage) drain() map[fleet.TokenID]time.Time {
 // usage for the next flush.
 func (a *API) FlushTokenUsage(ctx context.Context) error {
 	seen, v := a.tokenUsage.drain(), a.view()
-	var b client.TokenUses
+	var b apiv1.TokenUses
 	for _, id := range slices.Sorted(maps.Keys(seen)) {
 		if rec, ok := v.Token(id); ok && seen[id].Sub(rec.LastUsedAt) >= usageResolution {
-			b.Uses = append(b.Uses, client.TokenUse{ID: id, At: seen[id].UTC().Truncate(time.Second)})
+			b.Uses = append(b.Uses, apiv1.TokenUse{ID: id, At: seen[id].UTC().Truncate(time.Second)})
 		}
 	}
 	if len(b.Uses) == 0 {
@@ -286,11 +286,11 @@ func (a *API) FlushTokenUsage(ctx context.Context) error {
 	return err
 }
 
-func (a *API) tokenUses(ctx context.Context, in *Input[client.TokenUses]) (*Body[Empty], error) {
+func (a *API) tokenUses(ctx context.Context, in *Input[apiv1.TokenUses]) (*Body[Empty], error) {
 	return &Body[Empty]{}, a.proposeUses(ctx, in.Body)
 }
 
-func (a *API) proposeUses(ctx context.Context, in client.TokenUses) error {
+func (a *API) proposeUses(ctx context.Context, in apiv1.TokenUses) error {
 	if len(in.Uses) > maxUses {
 		return fleet.NewError(fleet.ErrTooLarge, "uses", "%d uses; the limit is %d", len(in.Uses), maxUses)
 	}

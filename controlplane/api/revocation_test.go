@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -59,8 +59,8 @@ func (a testClient) startSlowRequest(method, path, body string) (finish func() i
 
 func TestRevocation_AbortsMutation(t *testing.T) {
 	f := open(t, 1)
-	var service client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{}).want(201).into(&service)
+	var service apiv1.TokenCreated
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{}).want(201).into(&service)
 	alice := f.userToken("alice", "", "administrator")
 	for name, test := range map[string]struct {
 		token string
@@ -94,8 +94,8 @@ func TestRevocation_AbortsDownload(t *testing.T) {
 		_, _ = rand.Read(value)
 		f.propose(command.EntryPut{Key: "k" + string(rune('a'+i)), Value: value})
 	}
-	var service client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{}).want(201).into(&service)
+	var service apiv1.TokenCreated
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{}).want(201).into(&service)
 	a := f.at(0, service.Secret)
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+a.addr+"/v1/cluster/snapshot", nil)
 	must(t, err)
@@ -113,26 +113,26 @@ func TestRevocation_AbortsDownload(t *testing.T) {
 
 func TestTokenRotate_CannotExtendLifetime(t *testing.T) {
 	f := open(t, 1)
-	f.op().call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
+	f.op().call("POST", "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	for _, who := range []string{"", "alice"} {
-		var created, next client.TokenCreated
-		f.op().call("POST", "/v1/tokens", client.TokenCreate{User: who, TTL: "2h"}).want(201).into(&created)
+		var created, next apiv1.TokenCreated
+		f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{User: who, TTL: "2h"}).want(201).into(&created)
 		for _, ttl := range []string{"2h1m", "720h"} {
-			if got := f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
+			if got := f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
 				t.Errorf("%s of %q: %s", ttl, who, got.body)
 			}
 		}
-		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&next)
-		f.at(0, next.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "1h"}).want(201).into(&created)
+		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: "2h"}).want(201).into(&next)
+		f.at(0, next.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: "1h"}).want(201).into(&created)
 		if lifetime := created.ExpiresAt.Sub(created.CreatedAt); lifetime > time.Hour {
 			t.Errorf("token of %q has lifetime %s", who, lifetime)
 		}
-		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(422)
+		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: "2h"}).want(422)
 	}
-	var endless, created client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{}).want(201).into(&endless)
-	f.at(0, endless.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&created)
-	f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "3h"}).want(422)
+	var endless, created apiv1.TokenCreated
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{}).want(201).into(&endless)
+	f.at(0, endless.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: "2h"}).want(201).into(&created)
+	f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: "3h"}).want(422)
 }
 
 func TestApproval_DeduplicatesRequests(t *testing.T) {

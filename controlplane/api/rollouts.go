@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -39,7 +39,7 @@ func (a *API) releaseDigest(name string) fleet.Digest {
 	return p.ListedDigest(name)
 }
 
-func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.NodeRollout]], error) {
+func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.NodeRollout]], error) {
 	list := []fleet.NodeRollout{}
 	for _, r := range a.view().NodeRollouts() {
 		if a.canSeeRollout(ctx, r) {
@@ -52,7 +52,7 @@ func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[
 		}
 		return 1
 	})
-	return &Body[client.Page[fleet.NodeRollout]]{Body: client.Page[fleet.NodeRollout]{Items: list}}, nil
+	return &Body[apiv1.Page[fleet.NodeRollout]]{Body: apiv1.Page[fleet.NodeRollout]{Items: list}}, nil
 }
 
 // canSeeRollout reports whether the caller may see r. Customers see only their own rollouts.
@@ -70,13 +70,13 @@ func (a *API) rolloutSnapshot(ctx context.Context, id string) (rollout.Snapshot,
 	return rollout.NewSnapshot(v, r, a.releaseDigest), nil
 }
 
-func (a *API) rolloutShow(ctx context.Context, in *IDRead) (*Body[client.Rollout], error) {
+func (a *API) rolloutShow(ctx context.Context, in *IDRead) (*Body[apiv1.Rollout], error) {
 	s, err := a.rolloutSnapshot(ctx, in.ID)
-	return &Body[client.Rollout]{Body: a.rolloutView(s)}, err
+	return &Body[apiv1.Rollout]{Body: a.rolloutView(s)}, err
 }
 
-func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
-	out := client.Rollout{NodeRollout: s.Rollout, Regions: map[fleet.NodeID]fleet.RegionName{}}
+func (a *API) rolloutView(s rollout.Snapshot) apiv1.Rollout {
+	out := apiv1.Rollout{NodeRollout: s.Rollout, Regions: map[fleet.NodeID]fleet.RegionName{}}
 	for _, n := range s.Nodes {
 		out.Regions[n.ID] = n.Spec.Region
 	}
@@ -88,13 +88,13 @@ func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
 
 // rolloutDraft is a plan together with the rollout that would execute it.
 type rolloutDraft struct {
-	client.RolloutPlan
+	apiv1.RolloutPlan
 	rollout fleet.NodeRollout
 }
 
 // plan builds a plan from the current state, for the whole group or for the nodes listed in upgrade. The plan ID is a
 // digest of its contents.
-func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.NodeUpgrade) (p rolloutDraft, err error) {
+func (a *API) plan(ctx context.Context, q apiv1.RolloutRequest, upgrade apiv1.NodeUpgrade) (p rolloutDraft, err error) {
 	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, q.Group); err != nil {
 		return p, err
 	}
@@ -128,7 +128,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, NodeUpdates: []client.RolloutNodeUpdate{}}
+	p.RolloutPlan = apiv1.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, NodeUpdates: []apiv1.RolloutNodeUpdate{}}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
@@ -138,17 +138,17 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 	p.WaitingFor, p.RollbackTo = s.BlockedReason(a.o.Now()), s.Stable.Version
 	for _, t := range result.NodeUpdates {
 		n, _ := v.Node(t.Node)
-		p.NodeUpdates = append(p.NodeUpdates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
+		p.NodeUpdates = append(p.NodeUpdates, apiv1.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
 	}
 	for _, l := range result.Skipped {
-		p.Skipped = append(p.Skipped, client.SkippedNode(l))
+		p.Skipped = append(p.Skipped, apiv1.SkippedNode(l))
 	}
 	return p, nil
 }
 
 // resolveRelease points q at the requested managed rules release, binary release or patch plan. Patch plans do not
 // apply to customer-managed nodes.
-func resolveRelease(v *state.View, requested client.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
+func resolveRelease(v *state.View, requested apiv1.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
 	name := requested.Release
 	if requested.Ruleset {
 		if to, q.Ruleset = v.ListedRuleset(name), name; to.Version == "" {
@@ -168,13 +168,13 @@ func resolveRelease(v *state.View, requested client.RolloutRequest, q *rollout.R
 	return to, fleet.NewError(fleet.ErrNotFound, "release", "no release or patch plan named %.64s is listed: see 'fleetctl release list'", name)
 }
 
-func (a *API) rolloutPlan(ctx context.Context, in *Input[client.RolloutRequest]) (*Body[client.RolloutPlan], error) {
-	p, err := a.plan(ctx, in.Body, client.NodeUpgrade{})
-	return &Body[client.RolloutPlan]{Body: p.RolloutPlan}, err
+func (a *API) rolloutPlan(ctx context.Context, in *Input[apiv1.RolloutRequest]) (*Body[apiv1.RolloutPlan], error) {
+	p, err := a.plan(ctx, in.Body, apiv1.NodeUpgrade{})
+	return &Body[apiv1.RolloutPlan]{Body: p.RolloutPlan}, err
 }
 
-func (a *API) rolloutStart(ctx context.Context, in *Input[client.RolloutStart]) (*Body[fleet.NodeRollout], error) {
-	p, err := a.plan(ctx, in.Body.RolloutRequest, client.NodeUpgrade{})
+func (a *API) rolloutStart(ctx context.Context, in *Input[apiv1.RolloutStart]) (*Body[fleet.NodeRollout], error) {
+	p, err := a.plan(ctx, in.Body.RolloutRequest, apiv1.NodeUpgrade{})
 	if err != nil {
 		return nil, err
 	}
@@ -197,7 +197,7 @@ func (a *API) startRollout(ctx context.Context, p rolloutDraft, b command.NodeRo
 // RolloutActionInput is the request to control a rollout.
 type RolloutActionInput struct {
 	IDPath
-	Body client.RolloutAction
+	Body apiv1.RolloutAction
 }
 
 func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[fleet.NodeRollout], error) {
@@ -261,12 +261,12 @@ func (a *API) rolloutPolicyPut(ctx context.Context, in *RolloutPolicyInput) (*Bo
 	return &Body[fleet.GroupUpdates]{Body: u}, err
 }
 
-func (a *API) freezeList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Freeze]], error) {
+func (a *API) freezeList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Freeze]], error) {
 	list := slices.DeleteFunc(a.view().Freezes(), func(f fleet.Freeze) bool { return !a.o.Now().Before(f.Expires) })
-	return &Body[client.Page[fleet.Freeze]]{Body: client.Page[fleet.Freeze]{Items: append([]fleet.Freeze{}, list...)}}, nil
+	return &Body[apiv1.Page[fleet.Freeze]]{Body: apiv1.Page[fleet.Freeze]{Items: append([]fleet.Freeze{}, list...)}}, nil
 }
 
-func (a *API) freezeCreate(ctx context.Context, in *Input[client.FreezeCreate]) (*Body[fleet.Freeze], error) {
+func (a *API) freezeCreate(ctx context.Context, in *Input[apiv1.FreezeCreate]) (*Body[fleet.Freeze], error) {
 	b := in.Body
 	f, err := propose[fleet.Freeze](ctx, a, command.FreezePut{Freeze: fleet.Freeze{ID: newID("fz"), Group: b.Group, Except: b.Except, Only: b.Only, Expires: b.Expires.UTC()}})
 	return &Body[fleet.Freeze]{Body: f}, err
@@ -290,7 +290,7 @@ func (a *API) ownsGroup(t fleet.Token, name fleet.GroupName) bool {
 }
 
 // nodeUpgrade starts a rollout to exactly the nodes that their owner lists.
-func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
+func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
 	q, t := in.Body, callerOf(ctx).token
 	var group fleet.GroupName
 	var platform string
@@ -320,7 +320,7 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 			return nil, fleet.NewError(fleet.ErrNotFound, "release", "there is no release for node %s yet", q.Nodes[0])
 		}
 	}
-	p, err := a.plan(ctx, client.RolloutRequest{Group: group, Release: q.Release, Ruleset: q.Ruleset}, q)
+	p, err := a.plan(ctx, apiv1.RolloutRequest{Group: group, Release: q.Release, Ruleset: q.Ruleset}, q)
 	if err != nil {
 		return nil, err
 	}
@@ -336,11 +336,11 @@ func (a *API) registerKillSwitches() {
 	handle(a, op("killswitch-off", http.MethodDelete, "/v1/killswitches/{id}", "Deactivate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchDelete), a.killSwitchOff)
 }
 
-func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.KillSwitch]], error) {
-	return &Body[client.Page[fleet.KillSwitch]]{Body: client.Page[fleet.KillSwitch]{Items: append([]fleet.KillSwitch{}, a.view().KillSwitches()...)}}, nil
+func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.KillSwitch]], error) {
+	return &Body[apiv1.Page[fleet.KillSwitch]]{Body: apiv1.Page[fleet.KillSwitch]{Items: append([]fleet.KillSwitch{}, a.view().KillSwitches()...)}}, nil
 }
 
-func (a *API) killSwitchOn(ctx context.Context, in *Input[client.KillSwitchCreate]) (*Body[fleet.KillSwitch], error) {
+func (a *API) killSwitchOn(ctx context.Context, in *Input[apiv1.KillSwitchCreate]) (*Body[fleet.KillSwitch], error) {
 	if err := a.authorizeAllGroups(ctx); err != nil {
 		return nil, err
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -28,14 +28,14 @@ func (f *fixture) supervisedNode(id fleet.NodeID, last byte) {
 func TestRollout_PlanStartAndActions(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	op.call("POST", "/v1/releases", repository(t, online, "1.0.0")).want(200)
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
 		f.supervisedNode(id, byte(i+1))
 	}
-	req := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}
-	var plan client.RolloutPlan
+	req := apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}
+	var plan apiv1.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	if len(plan.NodeUpdates) != 3 || len(plan.Blockers) > 0 || plan.NodeUpdates[0].Region == "" {
 		t.Fatalf("%+v", plan)
@@ -46,17 +46,17 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 
 	// A plan becomes stale when the fleet changes.
 	f.supervisedNode("n4", 4)
-	a := op.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(409)
+	a := op.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(409)
 	if !strings.Contains(string(a.body), "review 'fleetctl rollout plan' again") {
 		t.Error(string(a.body))
 	}
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	var r fleet.NodeRollout
-	op.with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(201).into(&r)
+	op.with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(201).into(&r)
 	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.CreatedBy == "" {
 		t.Errorf("%+v", r)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "resume"}).want(409)
 	f.activate(r.ID)
 	f.log.beforePropose = func(fleet.MemberID) error { // simulate one concurrent update by the leader
 		f.log.beforePropose = nil
@@ -66,8 +66,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 		_, err := f.log.propose(command.Header{Time: c.LastEvaluatedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"}).want(200)
-	var shown client.Rollout
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "pause"}).want(200)
+	var shown apiv1.Rollout
 	op.call("GET", "/v1/rollouts/"+string(r.ID), nil).want(200).into(&shown)
 	if shown.State != fleet.NodeRolloutPaused || len(shown.NodeUpdates) != 4 || shown.Regions["n4"] == "" {
 		t.Errorf("%+v", shown)
@@ -93,7 +93,7 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	}
 
 	// The plan reports an active freeze.
-	op.with("Edgefleet-Reason", "an incident").call("POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
+	op.with("Edgefleet-Reason", "an incident").call("POST", "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	if !strings.Contains(plan.WaitingFor, "an incident") {
 		t.Errorf("the plan waits for %q", plan.WaitingFor)
@@ -101,13 +101,13 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	// Operators cannot roll out to customer-managed nodes.
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"on_premise"}`).want(200)
 	req.Group = "theirs"
-	op.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: req}).want(403)
+	op.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req}).want(403)
 }
 
 func TestRollout_PatchPlan(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	list, err := repository(t, online).AddPlan(fleet.PatchPlan{Name: "july", Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "3.0.17"}}}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
@@ -118,23 +118,23 @@ func TestRollout_PatchPlan(t *testing.T) {
 		f.supervisedNode(id, byte(i+1))
 	}
 	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", System: fleet.NodeSystem{OS: "debian 12"}}}}}})
-	req := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
-	var plan client.RolloutPlan
+	req := apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
+	var plan apiv1.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	if plan.Release.Kind != fleet.ReleaseOSPatch || len(plan.NodeUpdates) != 1 || plan.NodeUpdates[0].Node != "n1" || len(plan.Skipped) != 1 || plan.RollbackTo != "" {
 		t.Errorf("%+v", plan)
 	}
 	var r fleet.NodeRollout
-	op.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: req}).want(201).into(&r)
+	op.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req}).want(201).into(&r)
 	f.activate(r.ID)
 	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseOSPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("got assignment %+v", a)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "rollback"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "rollback"}).want(409)
 
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"hybrid"}`).want(200)
 	req.Group = "theirs"
-	op.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: req}).want(403)
+	op.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req}).want(403)
 }
 
 // activate advances a rollout until its canary is assigned the release.
@@ -156,9 +156,9 @@ func (f *fixture) activate(id fleet.RolloutID) {
 func (f *fixture) groupOf(name string, form fleet.Form, nodes ...fleet.NodeID) (token string) {
 	f.t.Helper()
 	f.op().with("If-None-Match", "*").call("PUT", "/v1/groups/"+name, fleet.GroupSpec{Form: form}).want(200)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: fleet.TenantID(name), Form: form, Group: fleet.GroupName(name)}).want(201)
-	var created client.TokenCreated
-	f.op().call("POST", "/v1/tenants/"+name+"/tokens", client.TokenCreate{}).want(201).into(&created)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: fleet.TenantID(name), Form: form, Group: fleet.GroupName(name)}).want(201)
+	var created apiv1.TokenCreated
+	f.op().call("POST", "/v1/tenants/"+name+"/tokens", apiv1.TokenCreate{}).want(201).into(&created)
 	for _, id := range nodes {
 		n, _ := f.members[0].state.Read().Node(id)
 		n.Spec.Group = fleet.GroupName(name)
@@ -170,7 +170,7 @@ func (f *fixture) groupOf(name string, form fleet.Form, nodes ...fleet.NodeID) (
 // releases publishes the given versions and marks them as available.
 func (f *fixture) releases(versions ...string) {
 	f.t.Helper()
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	f.op().call("POST", "/v1/releases", repository(f.t, online, versions...)).want(200)
 	p, _ := f.members[0].state.Read().NodeReleases()
@@ -186,7 +186,7 @@ func TestNodeList_CustomerView(t *testing.T) {
 	}
 	hybrid, edge := f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"), f.groupOf("edge", fleet.SecurityEdge, "n3")
 
-	var seen client.Page[client.NodeView]
+	var seen apiv1.Page[apiv1.NodeView]
 	f.at(0, hybrid).call("GET", "/v1/nodes?limit=1", nil).want(200).into(&seen)
 	if len(seen.Items) != 1 || seen.Next != "n1" || seen.Items[0].Update == nil || seen.Items[0].Update.State != fleet.UpdateAvailable || seen.Items[0].Update.Newest != "1.0.0" {
 		t.Errorf("%+v", seen)
@@ -216,7 +216,7 @@ func TestNodeUpgrade_Ownership(t *testing.T) {
 	f.groupOf("premises", fleet.OnPremise, "n4")
 	upgrade := func(caller testClient, node fleet.NodeID, status int, want string) {
 		t.Helper()
-		got := caller.call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{node}}).want(status)
+		got := caller.call("POST", "/v1/nodes/upgrade", apiv1.NodeUpgrade{Nodes: []fleet.NodeID{node}}).want(status)
 		if !strings.Contains(got.Detail, want) {
 			t.Errorf("%s: %s", node, got.Detail)
 		}
@@ -227,19 +227,19 @@ func TestNodeUpgrade_Ownership(t *testing.T) {
 	upgrade(f.at(0, edge), "n3", 403, "belongs to the vendor in the form security_edge")
 	upgrade(f.at(0, hybrid), "n4", 404, "managed by the vendor")
 	for _, group := range []fleet.GroupName{"hybrid", "premises"} {
-		f.op().call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: group, Release: "1.1.0"}}).want(403)
+		f.op().call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: group, Release: "1.1.0"}}).want(403)
 	}
 
 	// A vendor freeze applies only to vendor-managed nodes.
-	f.op().with("Edgefleet-Reason", "the sale").call("POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
+	f.op().with("Edgefleet-Reason", "the sale").call("POST", "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	var r fleet.NodeRollout
-	f.at(0, hybrid).call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n2"}}).want(201).into(&r)
+	f.at(0, hybrid).call("POST", "/v1/nodes/upgrade", apiv1.NodeUpgrade{Nodes: []fleet.NodeID{"n2"}}).want(201).into(&r)
 	if r.To.Version != "1.1.0" || r.Owner != fleet.Client {
 		t.Errorf("%+v", r)
 	}
 	f.activate(r.ID)
 	path := "/v1/rollouts/" + string(r.ID)
-	var shown client.Rollout
+	var shown apiv1.Rollout
 	f.at(0, hybrid).call("GET", path, nil).want(200).into(&shown)
 	if len(shown.NodeUpdates) != 1 || shown.NodeUpdates[0].Node != "n2" || shown.WaitingFor != "" {
 		t.Errorf("%+v", shown)
@@ -248,8 +248,8 @@ func TestNodeUpgrade_Ownership(t *testing.T) {
 		t.Errorf("got assignment %+v", a)
 	}
 	f.at(0, edge).call("GET", path, nil).want(404)
-	f.op().call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(403)
-	f.at(0, hybrid).call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(200)
+	f.op().call("POST", path+"/actions", apiv1.RolloutAction{Action: "abort"}).want(403)
+	f.at(0, hybrid).call("POST", path+"/actions", apiv1.RolloutAction{Action: "abort"}).want(200)
 }
 
 func TestNodeUpgrade_ManagedRules(t *testing.T) {
@@ -261,7 +261,7 @@ func TestNodeUpgrade_ManagedRules(t *testing.T) {
 	_, key, err := ed25519.GenerateKey(nil)
 	must(t, err)
 	f.op().call("POST", "/v1/rulesets", ruleset(t, "1.9.0", "SecAction id:1", key)).want(201)
-	q := client.NodeUpgrade{Nodes: []fleet.NodeID{"n1"}, Release: "1.9.0", Ruleset: true}
+	q := apiv1.NodeUpgrade{Nodes: []fleet.NodeID{"n1"}, Release: "1.9.0", Ruleset: true}
 	owner.call("POST", "/v1/nodes/upgrade", q).want(422)
 	q.Nodes = append(q.Nodes, "n2")
 	f.op().call("POST", "/v1/nodes/upgrade", q).want(403)
@@ -279,8 +279,8 @@ func TestRolloutStart_CriticalFinding(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
 		f.supervisedNode(id, byte(i+1))
 	}
-	op.call("POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
-	start := client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}
+	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
+	start := apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}
 	if got := op.call("POST", "/v1/rollouts", start).want(409); !strings.Contains(got.Detail, "cve-2027-1 (critical) of release 1.0.0 is open") {
 		t.Error(got.Detail)
 	}
@@ -293,7 +293,7 @@ func TestRolloutStart_CriticalFinding(t *testing.T) {
 	}
 	op.call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(422)
 	op.with("Edgefleet-Reason", "never called").call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(200)
-	var list client.Page[fleet.ReleaseFinding]
+	var list apiv1.Page[fleet.ReleaseFinding]
 	op.call("GET", "/v1/release-findings", nil).want(200).into(&list)
 	if len(list.Items) != 1 || list.Items[0].IsOpen() || list.Items[0].CloseReason != "never called" {
 		t.Errorf("%+v", list.Items)
@@ -302,7 +302,7 @@ func TestRolloutStart_CriticalFinding(t *testing.T) {
 
 func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	f := open(t, 1)
-	var online client.ReleaseKey
+	var online apiv1.ReleaseKey
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	ended := fleet.NodeRelease{
 		Version: "1.0.0", SupportedUntil: time.Now().Add(-time.Hour),
@@ -311,8 +311,8 @@ func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	r, err := repository(t, online).Add(ended, time.Now().AddDate(1, 0, 0))
 	must(t, err)
 	f.op().call("POST", "/v1/releases", addRelease(t, r, "1.1.0")).want(200)
-	var token client.JoinTokenCreated
-	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
+	var token apiv1.JoinTokenCreated
+	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
 	req := enrollment(t, token.Secret)
 	for _, req.Software = range []string{"1.0.0", "v0.9.0"} {
 		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
@@ -329,6 +329,6 @@ func TestKillSwitch_AllTypes(t *testing.T) {
 		fleet.KillRuleKind: string(fleet.RuleVPatch), fleet.KillAttackType: string(fleet.AttackSQLi), fleet.KillManagedRule: "942100", fleet.KillMode: string(fleet.ModeMonitoring),
 	}
 	for _, kind := range fleet.KillSwitchTypes {
-		op.call("POST", "/v1/killswitches", client.KillSwitchCreate{Type: kind, Value: values[kind], ExpiresAt: time.Now().Add(time.Hour)}).want(201)
+		op.call("POST", "/v1/killswitches", apiv1.KillSwitchCreate{Type: kind, Value: values[kind], ExpiresAt: time.Now().Add(time.Hour)}).want(201)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -41,19 +41,19 @@ type RuleList struct {
 	Kind string `query:"kind" maxLength:"32" doc:"Filter by rule kind, such as vpatch." example:"vpatch"`
 }
 
-func (a *API) ruleList(_ context.Context, in *RuleList) (*Body[client.Page[client.RuleView]], error) {
+func (a *API) ruleList(_ context.Context, in *RuleList) (*Body[apiv1.Page[apiv1.RuleView]], error) {
 	if kind := fleet.RuleKind(in.Kind); kind != "" && !slices.Contains(fleet.RuleKinds, kind) {
 		return nil, fleet.Invalid("kind", "%q is not a kind of rule: use one of %v", in.Kind, fleet.RuleKinds)
 	}
-	var views []client.RuleView
+	var views []apiv1.RuleView
 	for _, r := range a.view().RulesAfter(in.tenant(), fleet.RuleKind(in.Kind), in.Cursor, in.Limit+1) {
 		views = append(views, a.ruleView(r))
 	}
-	return page(views, in.Limit, func(r client.RuleView) string { return string(r.ID) }), nil
+	return page(views, in.Limit, func(r apiv1.RuleView) string { return string(r.ID) }), nil
 }
 
-func (a *API) ruleView(r fleet.Rule) client.RuleView {
-	return client.RuleView{
+func (a *API) ruleView(r fleet.Rule) apiv1.RuleView {
+	return apiv1.RuleView{
 		Rule: r, Expired: r.Spec.Expired(a.o.Now()),
 		Change: changeStatus(a.view(), r.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedRule(r.ID, r.Spec) }),
 	}
@@ -65,18 +65,18 @@ type TenantObjectRead struct {
 	ReadQuery
 }
 
-func (a *API) ruleShow(_ context.Context, in *TenantObjectRead) (*Body[client.RuleView], error) {
+func (a *API) ruleShow(_ context.Context, in *TenantObjectRead) (*Body[apiv1.RuleView], error) {
 	r, ok := a.view().Rule(fleet.RuleID(in.ID))
 	if !ok || r.Tenant != in.tenant() {
 		return nil, fleet.NewError(fleet.ErrNotFound, "rule", "rule %s does not exist", in.ID)
 	}
-	return &Body[client.RuleView]{Body: a.ruleView(r)}, nil
+	return &Body[apiv1.RuleView]{Body: a.ruleView(r)}, nil
 }
 
 // RuleCreateInput is the request to create a rule.
 type RuleCreateInput struct {
 	TenantPath
-	Body client.RuleCreate
+	Body apiv1.RuleCreate
 }
 
 func (a *API) ruleCreate(ctx context.Context, in *RuleCreateInput) (*Body[fleet.Rule], error) {
@@ -116,10 +116,10 @@ func (a *API) ruleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], e
 // RuleTestInput is the request to test rules.
 type RuleTestInput struct {
 	TenantPath
-	Body client.RuleTest
+	Body apiv1.RuleTest
 }
 
-func (a *API) ruleTest(_ context.Context, in *RuleTestInput) (*Body[client.Page[client.RuleMatch]], error) {
+func (a *API) ruleTest(_ context.Context, in *RuleTestInput) (*Body[apiv1.Page[apiv1.RuleMatch]], error) {
 	u, err := url.Parse(in.Body.URL)
 	if err != nil || u.Host == "" {
 		return nil, fleet.Invalid("url", "%q is not an absolute URL such as https://api.example.com/?q=x", in.Body.URL)
@@ -143,11 +143,11 @@ func (a *API) ruleTest(_ context.Context, in *RuleTestInput) (*Body[client.Page[
 		Method: orDefault(in.Body.Method, http.MethodGet), Scheme: u.Scheme, Proto: "HTTP/1.1", Host: u.Host,
 		URI: u.RequestURI(), Header: http.Header(in.Body.Header), Body: []byte(in.Body.Body),
 	}, request.Limits{})
-	out := client.Page[client.RuleMatch]{Items: []client.RuleMatch{}}
+	out := apiv1.Page[apiv1.RuleMatch]{Items: []apiv1.RuleMatch{}}
 	for _, m := range set.Evaluate(req, a.o.Now()).Matches {
-		out.Items = append(out.Items, client.RuleMatch{Rule: m.Rule, AttackType: m.Type, Point: m.Point, Parameter: m.Parameter})
+		out.Items = append(out.Items, apiv1.RuleMatch{Rule: m.Rule, AttackType: m.Type, Point: m.Point, Parameter: m.Parameter})
 	}
-	return &Body[client.Page[client.RuleMatch]]{Body: out}, nil
+	return &Body[apiv1.Page[apiv1.RuleMatch]]{Body: out}, nil
 }
 
 // RulesetStatusInput is the request for propagation status.
@@ -158,7 +158,7 @@ type RulesetStatusInput struct {
 	Summary bool `query:"summary" doc:"Return counts without listing the waiting nodes. Use it when polling a large group."`
 }
 
-func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[client.RulesetStatus], error) {
+func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[apiv1.RulesetStatus], error) {
 	v := a.view()
 	t, err := a.tenant(in.tenant())
 	if err != nil {
@@ -169,7 +169,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "manifest", "group %s has no %s yet", t.Spec.Group, kind)
 	}
-	s := client.RulesetStatus{Group: h.Group, Kind: kind, Version: h.Version, Root: h.Root, Committed: h.UpdatedAt}
+	s := apiv1.RulesetStatus{Group: h.Group, Kind: kind, Version: h.Version, Root: h.Root, Committed: h.UpdatedAt}
 	if a.o.Library != nil {
 		// The manifest may lag a change that was just committed, so derive the expected root.
 		if err := a.o.Library.Refresh(v); err != nil {
@@ -192,7 +192,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		if in.Summary {
 			continue
 		}
-		w := client.WaitingNode{Node: n.ID, State: n.Observed.State}
+		w := apiv1.WaitingNode{Node: n.ID, State: n.Observed.State}
 		if s.Change != nil {
 			w.Reason = "runs the previous version"
 			if s.Change.State == fleet.RolloutCanary && s.Change.Node == n.ID {
@@ -206,7 +206,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		s.Waiting = append(s.Waiting, w)
 	}
 	s.P50, s.P99 = percentile(latencies, 0.5), percentile(latencies, 0.99)
-	return &Body[client.RulesetStatus]{Body: s}, nil
+	return &Body[apiv1.RulesetStatus]{Body: s}, nil
 }
 
 // percentile returns the nearest-rank percentile, or zero without samples.
@@ -270,13 +270,13 @@ type RulesetHistoryInput struct {
 	ListQuery
 }
 
-func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Body[client.Page[client.RulesetVersion]], error) {
+func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Body[apiv1.Page[apiv1.RulesetVersion]], error) {
 	q := audit.Query{Tenant: in.tenant(), Newest: true, Limit: historyPage}
 	var err error
 	if q.After, err = strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64); err != nil {
 		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page", in.Cursor)
 	}
-	out := client.Page[client.RulesetVersion]{Items: []client.RulesetVersion{}}
+	out := apiv1.Page[apiv1.RulesetVersion]{Items: []apiv1.RulesetVersion{}}
 	for {
 		p, err := a.o.Audit.List(ctx, q)
 		if err != nil {
@@ -292,19 +292,19 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 			}
 			if len(out.Items) == in.Limit {
 				out.Next = itoa(out.Items[in.Limit-1].Version)
-				return &Body[client.Page[client.RulesetVersion]]{Body: out}, nil
+				return &Body[apiv1.Page[apiv1.RulesetVersion]]{Body: out}, nil
 			}
 			out.Items = append(out.Items, rulesetVersion(e, before, after))
 		}
 		if q.After = p.Next; q.After == 0 {
-			return &Body[client.Page[client.RulesetVersion]]{Body: out}, nil
+			return &Body[apiv1.Page[apiv1.RulesetVersion]]{Body: out}, nil
 		}
 	}
 }
 
 // rulesetVersion summarizes an audit entry as a ruleset version.
-func rulesetVersion(e fleet.AuditEntry, before, after []fleet.Rule) client.RulesetVersion {
-	v := client.RulesetVersion{Version: e.Seq, Time: e.Time, Actor: e.Name, Reason: e.Reason}
+func rulesetVersion(e fleet.AuditEntry, before, after []fleet.Rule) apiv1.RulesetVersion {
+	v := apiv1.RulesetVersion{Version: e.Seq, Time: e.Time, Actor: e.Name, Reason: e.Reason}
 	existed := map[fleet.RuleID]bool{}
 	for _, r := range before {
 		existed[r.ID] = true
@@ -328,7 +328,7 @@ type RulesetAtInput struct {
 	ReadQuery
 }
 
-func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[client.RulesetSnapshot], error) {
+func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[apiv1.RulesetSnapshot], error) {
 	specs := map[fleet.RuleID]fleet.RuleSpec{}
 	for _, r := range a.view().RulesOf(in.tenant()) {
 		specs[r.ID] = r.Spec
@@ -348,7 +348,7 @@ func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[client.R
 			case err != nil:
 				return nil, err
 			case ok && e.Seq == in.Version:
-				return &Body[client.RulesetSnapshot]{Body: snapshotOf(in.Version, specs)}, nil
+				return &Body[apiv1.RulesetSnapshot]{Body: snapshotOf(in.Version, specs)}, nil
 			case e.Seq < in.Version:
 				return nil, versionNotFoundError(in.Version)
 			case !ok:
@@ -391,10 +391,10 @@ func (a *API) checkHistoryIntact(ctx context.Context, t fleet.TenantID, version 
 	return nil
 }
 
-func snapshotOf(version uint64, rules map[fleet.RuleID]fleet.RuleSpec) client.RulesetSnapshot {
-	s := client.RulesetSnapshot{Version: version, Rules: []client.RuleEntry{}}
+func snapshotOf(version uint64, rules map[fleet.RuleID]fleet.RuleSpec) apiv1.RulesetSnapshot {
+	s := apiv1.RulesetSnapshot{Version: version, Rules: []apiv1.RuleEntry{}}
 	for _, id := range slices.Sorted(maps.Keys(rules)) {
-		s.Rules = append(s.Rules, client.RuleEntry{ID: id, RuleSpec: rules[id]})
+		s.Rules = append(s.Rules, apiv1.RuleEntry{ID: id, RuleSpec: rules[id]})
 	}
 	return s
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -19,7 +19,7 @@ import (
 func TestRuleExplain(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "*.acme.example", Mode: fleet.ModeInherit, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "*.acme.example", Mode: fleet.ModeInherit, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	path := "/v1/tenants/acme/rules"
 	location := []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "path[0]", Value: "admin"}}
 	for id, s := range map[fleet.RuleID]fleet.RuleSpec{
@@ -31,7 +31,7 @@ func TestRuleExplain(t *testing.T) {
 		"header": {Kind: fleet.RuleResponseHeader, Header: "X-A", Value: "b"},
 		"mask":   {Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"header", "X-NOTE"}}},
 	} {
-		acme.call("POST", path, client.RuleCreate{ID: id, Spec: s}).want(201)
+		acme.call("POST", path, apiv1.RuleCreate{ID: id, Spec: s}).want(201)
 	}
 	for uri, want := range map[string]struct {
 		mode    rules.Setting
@@ -45,8 +45,8 @@ func TestRuleExplain(t *testing.T) {
 		"/admin/?q=x1":    {rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "blocked", "malicious", []fleet.RuleID{"detect"}},
 		"/admin/?text=x1": {rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "reported", "", []fleet.RuleID{"detect"}},
 	} {
-		var got client.RuleExplanation
-		acme.call("POST", path+"/explain", client.RuleExplain{Request: sample.Request{Host: "www.acme.example", URI: uri, Header: http.Header{"Cookie": {"session=geheim77"}, "X-Note": {"ours"}}}}).want(200).into(&got)
+		var got apiv1.RuleExplanation
+		acme.call("POST", path+"/explain", apiv1.RuleExplain{Request: sample.Request{Host: "www.acme.example", URI: uri, Header: http.Header{"Cookie": {"session=geheim77"}, "X-Note": {"ours"}}}}).want(200).into(&got)
 		if got.Mode != want.mode || got.Outcome != want.outcome || got.Reason != want.reason || got.Host != "*.acme.example" || got.Note == "" {
 			t.Errorf("%s: %+v", uri, got)
 		}
@@ -68,15 +68,15 @@ func TestRuleExplain(t *testing.T) {
 			t.Errorf("%s: got masked points %v", uri, masked)
 		}
 	}
-	var got client.RuleExplanation
-	acme.call("POST", path+"/explain", client.RuleExplain{Source: rules.SourceDeny, Request: sample.Request{Host: "www.acme.example"}}).want(200).into(&got)
+	var got apiv1.RuleExplanation
+	acme.call("POST", path+"/explain", apiv1.RuleExplain{Source: rules.SourceDeny, Request: sample.Request{Host: "www.acme.example"}}).want(200).into(&got)
 	if got.Outcome != rules.OutcomeBlocked || got.Reason != rules.BlockedSource {
 		t.Errorf("a denylisted client: %+v", got)
 	}
-	if p := acme.call("POST", path+"/explain", client.RuleExplain{Request: sample.Request{Host: "other.example"}}).want(404); p.Field != "host" {
+	if p := acme.call("POST", path+"/explain", apiv1.RuleExplain{Request: sample.Request{Host: "other.example"}}).want(404); p.Field != "host" {
 		t.Errorf("another host: %s", p.body)
 	}
-	if p := acme.call("POST", path+"/explain", client.RuleExplain{}).want(422); p.Field != "host" {
+	if p := acme.call("POST", path+"/explain", apiv1.RuleExplain{}).want(422); p.Field != "host" {
 		t.Errorf("no host: %s", p.body)
 	}
 }
@@ -85,21 +85,21 @@ func TestRuleImport(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	path := "/v1/tenants/acme/rules"
-	entry := func(id fleet.RuleID, pattern string) client.RuleEntry {
-		return client.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom}}
+	entry := func(id fleet.RuleID, pattern string) apiv1.RuleEntry {
+		return apiv1.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom}}
 	}
-	acme.call("POST", path, client.RuleCreate{ID: "old", Spec: entry("", "old").RuleSpec}).want(201)
-	acme.call("POST", path, client.RuleCreate{ID: "same", Spec: entry("", "same").RuleSpec}).want(201)
-	list := []client.RuleEntry{entry("same", "same"), entry("old", "changed"), entry("new", "new")}
-	imported := func(in client.RuleImport) client.RuleImportResult {
+	acme.call("POST", path, apiv1.RuleCreate{ID: "old", Spec: entry("", "old").RuleSpec}).want(201)
+	acme.call("POST", path, apiv1.RuleCreate{ID: "same", Spec: entry("", "same").RuleSpec}).want(201)
+	list := []apiv1.RuleEntry{entry("same", "same"), entry("old", "changed"), entry("new", "new")}
+	imported := func(in apiv1.RuleImport) apiv1.RuleImportResult {
 		t.Helper()
-		var got client.RuleImportResult
+		var got apiv1.RuleImportResult
 		acme.call("POST", path+"/import", in).want(200).into(&got)
 		return got
 	}
 	patterns := func() map[fleet.RuleID]string {
 		t.Helper()
-		var page client.Page[client.RuleView]
+		var page apiv1.Page[apiv1.RuleView]
 		acme.call("GET", path, nil).want(200).into(&page)
 		out := map[fleet.RuleID]string{}
 		for _, r := range page.Items {
@@ -107,24 +107,24 @@ func TestRuleImport(t *testing.T) {
 		}
 		return out
 	}
-	want := client.RuleImportResult{DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1}
-	if diff := cmp.Diff(want, imported(client.RuleImport{Rules: list, DryRun: true})); diff != "" {
+	want := apiv1.RuleImportResult{DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1}
+	if diff := cmp.Diff(want, imported(apiv1.RuleImport{Rules: list, DryRun: true})); diff != "" {
 		t.Error(diff)
 	}
 	if diff := cmp.Diff(map[fleet.RuleID]string{"old": "old", "same": "same"}, patterns()); diff != "" {
 		t.Errorf("a dry run changed rules: %s", diff)
 	}
 	want.DryRun = false
-	if diff := cmp.Diff(want, imported(client.RuleImport{Rules: list})); diff != "" {
+	if diff := cmp.Diff(want, imported(apiv1.RuleImport{Rules: list})); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(client.RuleImportResult{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3}, imported(client.RuleImport{Rules: list, Prune: true})); diff != "" {
+	if diff := cmp.Diff(apiv1.RuleImportResult{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3}, imported(apiv1.RuleImport{Rules: list, Prune: true})); diff != "" {
 		t.Errorf("again: %s", diff)
 	}
-	if got := imported(client.RuleImport{Rules: list[2:], Prune: true}); len(got.Deleted) != 2 {
+	if got := imported(apiv1.RuleImport{Rules: list[2:], Prune: true}); len(got.Deleted) != 2 {
 		t.Errorf("pruned %+v", got)
 	}
-	if p := acme.call("POST", path+"/import", client.RuleImport{Rules: []client.RuleEntry{entry("good", "x"), entry("bad", "(")}}).want(422); !strings.Contains(p.Detail, `"bad"`) || p.Field != "pattern" {
+	if p := acme.call("POST", path+"/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("good", "x"), entry("bad", "(")}}).want(422); !strings.Contains(p.Detail, `"bad"`) || p.Field != "pattern" {
 		t.Errorf("a bad rule: %s", p.body)
 	}
 	if diff := cmp.Diff(map[fleet.RuleID]string{"new": "new"}, patterns()); diff != "" {
@@ -161,13 +161,13 @@ func TestRuleImpact(t *testing.T) {
 		"the rule at a branch": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}}}, 2, 2},
 		"another rule":         {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
 	} {
-		var got client.RuleImpactResult
-		acme.call("POST", "/v1/tenants/acme/rules/impact", client.RuleImpact{Spec: test.spec}).want(200).into(&got)
+		var got apiv1.RuleImpactResult
+		acme.call("POST", "/v1/tenants/acme/rules/impact", apiv1.RuleImpact{Spec: test.spec}).want(200).into(&got)
 		if got.Events != 12 || got.MatchedHits != test.want || got.Share != float64(test.want)/12 || len(got.Examples) != test.events || got.Partial {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	if p := acme.call("POST", "/v1/tenants/acme/rules/impact", client.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff}}).want(422); p.Field != "kind" {
+	if p := acme.call("POST", "/v1/tenants/acme/rules/impact", apiv1.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff}}).want(422); p.Field != "kind" {
 		t.Errorf("%s", p.body)
 	}
 }
@@ -176,19 +176,19 @@ func TestRulesetHistory(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	other := f.at(0, f.tenant("other", fleet.SecurityEdge))
-	entry := func(id fleet.RuleID, pattern string) client.RuleEntry {
-		return client.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackSQLi}}
+	entry := func(id fleet.RuleID, pattern string) apiv1.RuleEntry {
+		return apiv1.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackSQLi}}
 	}
 	path := "/v1/tenants/acme"
-	acme.call("POST", path+"/rules", client.RuleCreate{ID: "r1", Spec: entry("", "one").RuleSpec}).want(201)
-	other.call("POST", "/v1/tenants/other/rules", client.RuleCreate{ID: "o1", Spec: entry("", "other").RuleSpec}).want(201)
-	acme.with("Edgefleet-Reason", "ticket 7").call("POST", path+"/rules/import", client.RuleImport{Rules: []client.RuleEntry{entry("r1", "uno"), entry("r2", "two")}}).want(200)
+	acme.call("POST", path+"/rules", apiv1.RuleCreate{ID: "r1", Spec: entry("", "one").RuleSpec}).want(201)
+	other.call("POST", "/v1/tenants/other/rules", apiv1.RuleCreate{ID: "o1", Spec: entry("", "other").RuleSpec}).want(201)
+	acme.with("Edgefleet-Reason", "ticket 7").call("POST", path+"/rules/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("r1", "uno"), entry("r2", "two")}}).want(200)
 	acme.call("DELETE", path+"/rules/r1", nil).want(200)
-	acme.call("POST", path+"/rules/import", client.RuleImport{Rules: []client.RuleEntry{entry("r3", "three")}, Prune: true}).want(200)
+	acme.call("POST", path+"/rules/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("r3", "three")}, Prune: true}).want(200)
 
-	var all []client.RulesetVersion
+	var all []apiv1.RulesetVersion
 	for cursor := ""; ; {
-		var page client.Page[client.RulesetVersion]
+		var page apiv1.Page[apiv1.RulesetVersion]
 		acme.call("GET", path+"/ruleset/versions?limit=1&cursor="+cursor, nil).want(200).into(&page)
 		all = append(all, page.Items...)
 		if cursor = page.Next; cursor == "" {
@@ -196,7 +196,7 @@ func TestRulesetHistory(t *testing.T) {
 		}
 	}
 	at := func(n uint64) string {
-		var s client.RulesetSnapshot
+		var s apiv1.RulesetSnapshot
 		acme.call("GET", fmt.Sprintf("%s/ruleset/versions/%d", path, n), nil).want(200).into(&s)
 		var parts []string
 		for _, r := range s.Rules {
@@ -229,22 +229,22 @@ func TestChangeStatus(t *testing.T) {
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	op := f.op()
 	path := "/v1/tenants/acme"
-	acme.call("POST", path+"/hosts", client.HostCreate{Name: "www.acme.example", Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", path+"/hosts", apiv1.HostCreate{Name: "www.acme.example", Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	f.propose(command.HostObserve{Name: "www.acme.example", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}})
-	op.call("POST", "/v1/groups/default/canary", client.CanarySet{BakeSeconds: 5}).want(200)
-	acme.call("POST", path+"/rules", client.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackSQLi}}).want(201)
+	op.call("POST", "/v1/groups/default/canary", apiv1.CanarySet{BakeSeconds: 5}).want(200)
+	acme.call("POST", path+"/rules", apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackSQLi}}).want(201)
 	f.propose(command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Reason: "it is bad"}}})
-	var rule client.RuleView
+	var rule apiv1.RuleView
 	acme.call("GET", path+"/rules/r1", nil).want(200).into(&rule)
 	if c := rule.Change; c == nil || c.State != fleet.RolloutStopped || c.Reason != "it is bad" || c.Node != "n1" {
 		t.Errorf("got rule change %+v", c)
 	}
-	var host client.HostView
+	var host apiv1.HostView
 	acme.call("GET", path+"/hosts/www.acme.example", nil).want(200).into(&host)
 	if host.Change != nil {
 		t.Errorf("unchanged host has change %+v", host.Change)
 	}
-	var list client.Page[fleet.ChangeStatus]
+	var list apiv1.Page[fleet.ChangeStatus]
 	op.call("GET", "/v1/changes", nil).want(200).into(&list)
 	if len(list.Items) != 1 || list.Items[0].Tenant != "acme" {
 		t.Errorf("%+v", list)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -32,7 +32,7 @@ func (a *API) registerRuleSets() {
 // RuleUpdateInput is the request to replace a rule.
 type RuleUpdateInput struct {
 	TenantObject
-	Body client.RuleUpdate
+	Body apiv1.RuleUpdate
 }
 
 func (a *API) ruleUpdate(ctx context.Context, in *RuleUpdateInput) (*Body[fleet.Rule], error) {
@@ -50,10 +50,10 @@ const inspectedBodyBytes = 128 << 10
 // RuleExplainInput is the request to explain an inspection.
 type RuleExplainInput struct {
 	TenantPath
-	Body client.RuleExplain
+	Body apiv1.RuleExplain
 }
 
-func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[client.RuleExplanation], error) {
+func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[apiv1.RuleExplanation], error) {
 	q := in.Body.Request
 	if err := q.Validate(); err != nil {
 		return nil, err
@@ -90,13 +90,13 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	if in.Body.Source == "" && set.ListsOff() {
 		source = ""
 	}
-	out := client.RuleExplanation{Host: h.Name, Explanation: set.Explain(rules.ExplainInput{
+	out := apiv1.RuleExplanation{Host: h.Name, Explanation: set.Explain(rules.ExplainInput{
 		Host: h.Spec.Mode, Source: source, Limited: in.Body.Limited, Policy: h.Spec.FailPolicy, Request: req, Now: a.o.Now(),
 	})}
 	out.Masks = markMasked(&out.Explanation, set.Mask(a.o.Now()), req)
 	if !rules.Inspects(out.Mode.Mode, source) || in.Body.Limited && len(out.Limits) > 0 {
 		out.Note = "the managed rules do not inspect this request"
-		return &Body[client.RuleExplanation]{Body: out}, nil
+		return &Body[apiv1.RuleExplanation]{Body: out}, nil
 	}
 	err = a.addManagedVerdict(ctx, &out, sample.Case{
 		Request: q, Client: in.Body.Client, Host: h.Name, Mode: h.Spec.Mode, Source: source, Policy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity,
@@ -105,11 +105,11 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	if err != nil {
 		out.Note = "this explanation excludes the managed rules: " + fleet.AsError(err).Message
 	}
-	return &Body[client.RuleExplanation]{Body: out}, nil
+	return &Body[apiv1.RuleExplanation]{Body: out}, nil
 }
 
 // addManagedVerdict adds the result of the managed rules, which only the node binary can evaluate.
-func (a *API) addManagedVerdict(ctx context.Context, out *client.RuleExplanation, c sample.Case) error {
+func (a *API) addManagedVerdict(ctx context.Context, out *apiv1.RuleExplanation, c sample.Case) error {
 	if a.o.Inspect == nil {
 		return fleet.NewError(fleet.ErrUnavailable, "edgenode", "this member has no edgenode binary to evaluate them")
 	}
@@ -178,13 +178,13 @@ func markMasked(e *rules.Explanation, masks *mask.Set, req *request.Request) []s
 // RuleImportInput is the request to import rules.
 type RuleImportInput struct {
 	TenantPath
-	Body client.RuleImport
+	Body apiv1.RuleImport
 }
 
-func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client.RuleImportResult], error) {
+func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[apiv1.RuleImportResult], error) {
 	base := command.RulesBase{}
 	cmd := command.RulesImport{Tenant: in.tenant(), Base: &base}
-	out := client.RuleImportResult{DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}}
+	out := apiv1.RuleImportResult{DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}}
 	current := map[fleet.RuleID]fleet.Rule{}
 	for _, r := range a.view().RulesOf(cmd.Tenant) {
 		current[r.ID] = r
@@ -229,10 +229,10 @@ func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client
 		return nil, err
 	}
 	if in.Body.DryRun || len(cmd.Put)+len(cmd.Delete) == 0 {
-		return &Body[client.RuleImportResult]{Body: out}, nil
+		return &Body[apiv1.RuleImportResult]{Body: out}, nil
 	}
 	done, err := propose[command.RulesImported](ctx, a, cmd)
-	return &Body[client.RuleImportResult]{Body: client.RuleImportResult{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
+	return &Body[apiv1.RuleImportResult]{Body: apiv1.RuleImportResult{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
 }
 
 // sameSpec reports whether two specs are equal, treating empty and nil lists alike.
@@ -269,15 +269,15 @@ const (
 // RuleImpactInput is the request to estimate a rule's impact.
 type RuleImpactInput struct {
 	TenantPath
-	Body client.RuleImpact
+	Body apiv1.RuleImpact
 }
 
-func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client.RuleImpactResult], error) {
+func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[apiv1.RuleImpactResult], error) {
 	touches, err := rules.Suppresses(in.Body.Spec)
 	if err != nil {
 		return nil, err
 	}
-	out := client.RuleImpactResult{Days: impactDays}
+	out := apiv1.RuleImpactResult{Days: impactDays}
 	out.Partial, err = a.visitRecentEvents(ctx, in.tenant(), func(e fleet.Event) {
 		hits := int(e.Hits())
 		out.Events += hits
@@ -294,15 +294,15 @@ func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client
 	if out.Events > 0 {
 		out.Share = float64(out.MatchedHits) / float64(out.Events)
 	}
-	return &Body[client.RuleImpactResult]{Body: out}, nil
+	return &Body[apiv1.RuleImpactResult]{Body: out}, nil
 }
 
-func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.RuleSuggestions], error) {
+func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[apiv1.RuleSuggestions], error) {
 	t, err := a.tenant(in.tenant())
 	if err != nil {
 		return nil, err
 	}
-	out := client.RuleSuggestions{Items: []advice.Suggestion{}, Days: impactDays}
+	out := apiv1.RuleSuggestions{Items: []advice.Suggestion{}, Days: impactDays}
 	facts := advice.Facts{Endpoints: map[fleet.HostName][]fleet.EndpointUsage{}, Now: a.o.Now()}
 	if facts.Masks, err = a.masks(t.ID, nil); err != nil {
 		return nil, err
@@ -328,7 +328,7 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.Rul
 	out.Events = len(facts.Events)
 	found, err := advice.Suggest(facts)
 	out.Items = append(out.Items, found...)
-	return &Body[client.RuleSuggestions]{Body: out}, err
+	return &Body[apiv1.RuleSuggestions]{Body: out}, err
 }
 
 // visitRecentEvents visits the newest events of the last week. partial reports that it stopped at the limit.

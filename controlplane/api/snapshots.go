@@ -13,8 +13,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -173,15 +173,15 @@ func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snaps
 	return propose[fleet.IncarnationRecord](approved, a, command.ClusterRestore{Restore: id, Parts: parts, SHA256: e.SHA256, Statement: s})
 }
 
-func (a *API) incarnationList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.IncarnationRecord]], error) {
+func (a *API) incarnationList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.IncarnationRecord]], error) {
 	items := a.view().Incarnations()
 	if items == nil {
 		items = []fleet.IncarnationRecord{}
 	}
-	return &Body[client.Page[fleet.IncarnationRecord]]{Body: client.Page[fleet.IncarnationRecord]{Items: items}}, nil
+	return &Body[apiv1.Page[fleet.IncarnationRecord]]{Body: apiv1.Page[fleet.IncarnationRecord]{Items: items}}, nil
 }
 
-func (a *API) incarnationStart(ctx context.Context, in *Input[client.IncarnationStart]) (*Body[fleet.IncarnationRecord], error) {
+func (a *API) incarnationStart(ctx context.Context, in *Input[apiv1.IncarnationStart]) (*Body[fleet.IncarnationRecord], error) {
 	c, _ := a.view().Cluster()
 	i, err := manifest.VerifyIncarnation(in.Body.Statement, c.RecoveryKey, c.ID)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -82,12 +82,12 @@ func (f *fixture) hashes() []string {
 
 func TestSnapshot_SaveAndRestore(t *testing.T) {
 	f := open(t, 3)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	file, e := f.at(1, f.operator).save() // forwarded by a follower
 	if before := f.hashes()[0]; e.StateHash != before || e.Member != "m1" || e.Rows["tenants"] != 1 || e.Cluster != f.cluster.ID {
 		t.Errorf("%+v, want the hash %s", e, before)
 	}
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "late"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "late"}).want(201)
 	// forwarded by another follower
 	status, body := f.at(2, f.operator).restore(bytes.NewReader(file), digestOf(file), f.statement(2))
 	var rec fleet.IncarnationRecord
@@ -99,7 +99,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 	if h := f.hashes(); h[0] != h[1] || h[0] != h[2] {
 		t.Errorf("the members differ: %v", h)
 	}
-	var list client.Page[fleet.IncarnationRecord]
+	var list apiv1.Page[fleet.IncarnationRecord]
 	must(t, json.Unmarshal(f.op().call("GET", "/v1/cluster/incarnations", nil).want(200).body, &list))
 	if diff := cmp.Diff([]fleet.IncarnationRecord{rec}, list.Items); diff != "" {
 		t.Error(diff)
@@ -144,7 +144,7 @@ func TestRestore_LargeSnapshot(t *testing.T) {
 
 func TestRestore_Rejections(t *testing.T) {
 	f := open(t, 1)
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	file, _ := f.op().save()
 	foreign := foreignFile(t, "c-other")
 	sameNameOtherKEK := foreignFile(t, f.cluster.ID)
@@ -213,22 +213,22 @@ func foreignFile(t *testing.T, cluster fleet.ClusterID) []byte {
 func TestIncarnationStartAndDrills(t *testing.T) {
 	f := open(t, 1)
 	signed := f.signed(9)
-	f.op().call("POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: signed}).want(201)
-	f.op().call("POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: signed}).want(409)
-	f.op().call("POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: fleet.SignedIncarnation{Statement: []byte("x"), Signature: []byte("y")}}).want(403)
+	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: signed}).want(201)
+	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: signed}).want(409)
+	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: fleet.SignedIncarnation{Statement: []byte("x"), Signature: []byte("y")}}).want(403)
 	if c, _ := f.members[0].state.Read().Cluster(); c.Incarnation != 9 {
 		t.Errorf("incarnation %d", c.Incarnation)
 	}
 	var d fleet.Drill
-	must(t, json.Unmarshal(f.op().call("POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillRestore}).want(201).body, &d))
-	f.op().call("POST", "/v1/drills", client.DrillCreate{Kind: "fire"}).want(422)
+	must(t, json.Unmarshal(f.op().call("POST", "/v1/drills", apiv1.DrillCreate{Kind: fleet.DrillRestore}).want(201).body, &d))
+	f.op().call("POST", "/v1/drills", apiv1.DrillCreate{Kind: "fire"}).want(422)
 	conditional := f.op().with("If-Match", fmt.Sprintf("%q", fmt.Sprint(d.Revision)))
 	d.Marker = 1
-	must(t, json.Unmarshal(conditional.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(200).body, &d))
-	conditional.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(412)
+	must(t, json.Unmarshal(conditional.call("PATCH", "/v1/drills/"+d.ID, apiv1.DrillUpdate{Drill: d}).want(200).body, &d))
+	conditional.call("PATCH", "/v1/drills/"+d.ID, apiv1.DrillUpdate{Drill: d}).want(412)
 	f.op().call("GET", "/v1/drills/"+d.ID, nil).want(200)
 	f.op().call("GET", "/v1/drills/none", nil).want(404)
-	var list client.Page[fleet.Drill]
+	var list apiv1.Page[fleet.Drill]
 	must(t, json.Unmarshal(f.op().call("GET", "/v1/drills", nil).want(200).body, &list))
 	if len(list.Items) != 1 || list.Items[0].Marker != 1 {
 		t.Errorf("%+v", list)

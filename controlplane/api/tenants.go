@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -21,11 +21,11 @@ func (a *API) registerTenants() {
 	a.registerKillSwitches()
 }
 
-func (a *API) tenantList(_ context.Context, in *ListQuery) (*Body[client.Page[fleet.Tenant]], error) {
+func (a *API) tenantList(_ context.Context, in *ListQuery) (*Body[apiv1.Page[fleet.Tenant]], error) {
 	return page(a.view().TenantsAfter(in.Cursor, in.Limit+1), in.Limit, func(t fleet.Tenant) string { return string(t.ID) }), nil
 }
 
-func (a *API) tenantCreate(ctx context.Context, in *Input[client.TenantCreate]) (*Body[fleet.Tenant], error) {
+func (a *API) tenantCreate(ctx context.Context, in *Input[apiv1.TenantCreate]) (*Body[fleet.Tenant], error) {
 	b := in.Body
 	t, err := propose[fleet.Tenant](ctx, a, command.TenantPut{Put: command.Put{Create: true}, ID: b.ID, Spec: fleet.TenantSpec{
 		Name: b.Name, Form: orDefault(b.Form, fleet.SecurityEdge), Group: orDefault(b.Group, fleet.DefaultGroup), AllowedOrigins: b.AllowedOrigins, AllowedTargets: b.AllowedTargets, EventDays: b.EventDays,
@@ -55,7 +55,7 @@ func (a *API) tenant(id fleet.TenantID) (fleet.Tenant, error) {
 // TenantUpdateInput is the request to update a tenant.
 type TenantUpdateInput struct {
 	TenantPath
-	Body client.TenantUpdate
+	Body apiv1.TenantUpdate
 }
 
 func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fleet.Tenant], error) {
@@ -112,7 +112,7 @@ func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPo
 // CanarySetInput is the request to set a group's canary policy.
 type CanarySetInput struct {
 	GroupPath
-	Body client.CanarySet
+	Body apiv1.CanarySet
 }
 
 func (a *API) canarySet(ctx context.Context, in *CanarySetInput) (*Body[fleet.CanaryPolicy], error) {
@@ -124,12 +124,12 @@ func (a *API) canarySet(ctx context.Context, in *CanarySetInput) (*Body[fleet.Ca
 	return &Body[fleet.CanaryPolicy]{Body: p}, err
 }
 
-func (a *API) changeList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.ChangeStatus]], error) {
-	out := client.Page[fleet.ChangeStatus]{Items: []fleet.ChangeStatus{}}
+func (a *API) changeList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.ChangeStatus]], error) {
+	out := apiv1.Page[fleet.ChangeStatus]{Items: []fleet.ChangeStatus{}}
 	for _, r := range a.view().TenantRollouts() {
 		out.Items = append(out.Items, r.Status())
 	}
-	return &Body[client.Page[fleet.ChangeStatus]]{Body: out}, nil
+	return &Body[apiv1.Page[fleet.ChangeStatus]]{Body: out}, nil
 }
 
 func (a *API) tenantQuarantine(ctx context.Context, in *TenantPath) (*Body[fleet.ChangeStatus], error) {

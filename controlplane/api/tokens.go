@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -20,15 +20,15 @@ func (a *API) registerTokens() {
 	handle(a, op("operator-token-delete", http.MethodDelete, "/v1/tokens/{id}", "Revoke any API token on all members immediately", operators, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.operatorTokenDelete)
 }
 
-func (a *API) tokenList(_ context.Context, in *TenantUserQuery) (*Body[client.Page[fleet.Token]], error) {
+func (a *API) tokenList(_ context.Context, in *TenantUserQuery) (*Body[apiv1.Page[fleet.Token]], error) {
 	return a.tokens(in.tenant(), in.UserQuery)
 }
 
-func (a *API) operatorTokenList(_ context.Context, in *UserQuery) (*Body[client.Page[fleet.Token]], error) {
+func (a *API) operatorTokenList(_ context.Context, in *UserQuery) (*Body[apiv1.Page[fleet.Token]], error) {
 	return a.tokens("", *in)
 }
 
-func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[client.Page[fleet.Token]], error) {
+func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[apiv1.Page[fleet.Token]], error) {
 	since, idle, err := q.idleCutoff(a.o.Now())
 	if err != nil {
 		return nil, err
@@ -43,19 +43,19 @@ func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[client.Page[fleet.Tok
 // TokenCreateInput is the request to create a tenant token.
 type TokenCreateInput struct {
 	TenantPath
-	Body client.TokenCreate
+	Body apiv1.TokenCreate
 }
 
-func (a *API) tokenCreate(ctx context.Context, in *TokenCreateInput) (*Body[client.TokenCreated], error) {
+func (a *API) tokenCreate(ctx context.Context, in *TokenCreateInput) (*Body[apiv1.TokenCreated], error) {
 	return a.createToken(ctx, fleet.Token{Role: fleet.RoleTenant, Tenant: in.tenant()}, in.Body)
 }
 
-func (a *API) operatorTokenCreate(ctx context.Context, in *Input[client.TokenCreate]) (*Body[client.TokenCreated], error) {
+func (a *API) operatorTokenCreate(ctx context.Context, in *Input[apiv1.TokenCreate]) (*Body[apiv1.TokenCreated], error) {
 	return a.createToken(ctx, fleet.Token{Role: fleet.RoleOperator}, in.Body)
 }
 
 // createToken creates a token whose permissions do not exceed the caller's.
-func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCreate) (*Body[client.TokenCreated], error) {
+func (a *API) createToken(ctx context.Context, t fleet.Token, in apiv1.TokenCreate) (*Body[apiv1.TokenCreated], error) {
 	t.Comment, t.Permissions = in.Comment, normalizePermissions(in.Permissions)
 	if in.User != "" {
 		u, err := a.user(in.User, t.Tenant)
@@ -97,7 +97,7 @@ func (a *API) tokenExpiry(ttl string, personal bool) (time.Time, error) {
 	return a.o.Now().UTC().Add(lifetime).Truncate(time.Second), nil
 }
 
-func (a *API) issueToken(ctx context.Context, b command.TokenIssue, t fleet.Token) (*Body[client.TokenCreated], error) {
+func (a *API) issueToken(ctx context.Context, b command.TokenIssue, t fleet.Token) (*Body[apiv1.TokenCreated], error) {
 	rec, text := NewToken(t)
 	b.Token = rec
 	created, err := propose[fleet.Token](ctx, a, b)
@@ -107,10 +107,10 @@ func (a *API) issueToken(ctx context.Context, b command.TokenIssue, t fleet.Toke
 	if b.Replaces != "" {
 		a.settle(ctx, created.Revision)
 	}
-	return &Body[client.TokenCreated]{Body: client.TokenCreated{Token: created, Secret: text}}, nil
+	return &Body[apiv1.TokenCreated]{Body: apiv1.TokenCreated{Token: created, Secret: text}}, nil
 }
 
-func (a *API) tokenRotate(ctx context.Context, in *Input[client.TokenRotate]) (*Body[client.TokenCreated], error) {
+func (a *API) tokenRotate(ctx context.Context, in *Input[apiv1.TokenRotate]) (*Body[apiv1.TokenCreated], error) {
 	old := callerOf(ctx).token
 	t := fleet.Token{Role: old.Role, Tenant: old.Tenant, Owner: old.Owner, Permissions: old.Permissions, Comment: old.Comment}
 	ttl, lifetime := in.Body.TTL, old.ExpiresAt.Sub(old.CreatedAt).Round(time.Minute)
@@ -150,16 +150,16 @@ type TenantObject struct {
 	IDPath
 }
 
-func (a *API) tokenDelete(ctx context.Context, in *TenantObject) (*Body[client.Settled], error) {
+func (a *API) tokenDelete(ctx context.Context, in *TenantObject) (*Body[apiv1.Settled], error) {
 	return a.deleteToken(ctx, command.TokenDelete{ID: fleet.TokenID(in.ID), Tenant: in.tenant()})
 }
 
-func (a *API) operatorTokenDelete(ctx context.Context, in *IDPath) (*Body[client.Settled], error) {
+func (a *API) operatorTokenDelete(ctx context.Context, in *IDPath) (*Body[apiv1.Settled], error) {
 	return a.deleteToken(ctx, command.TokenDelete{ID: fleet.TokenID(in.ID)})
 }
 
 // deleteToken revokes a token whose permissions do not exceed the caller's.
-func (a *API) deleteToken(ctx context.Context, b command.TokenDelete) (*Body[client.Settled], error) {
+func (a *API) deleteToken(ctx context.Context, b command.TokenDelete) (*Body[apiv1.Settled], error) {
 	v := a.view()
 	if rec, ok := v.Token(b.ID); ok && (b.Tenant == "" || rec.Tenant == b.Tenant) {
 		if err := a.requireAll(ctx, "revoking token "+string(b.ID), v.TokenPermissions(rec.Token)); err != nil {
@@ -169,5 +169,5 @@ func (a *API) deleteToken(ctx context.Context, b command.TokenDelete) (*Body[cli
 	if _, err := propose[any](ctx, a, b); err != nil {
 		return nil, err
 	}
-	return &Body[client.Settled]{Body: a.settle(ctx, a.view().Index())}, nil
+	return &Body[apiv1.Settled]{Body: a.settle(ctx, a.view().Index())}, nil
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -60,25 +60,25 @@ type TenantUserQuery struct {
 // UserCreateInput is the request to create a tenant user.
 type UserCreateInput struct {
 	TenantPath
-	Body client.UserCreate
+	Body apiv1.UserCreate
 }
 
 // OperatorUserUpdateInput is the request to update an operator user.
 type OperatorUserUpdateInput struct {
 	IDPath
-	Body client.UserUpdate
+	Body apiv1.UserUpdate
 }
 
 // UserUpdateInput is the request to update a tenant user.
 type UserUpdateInput struct {
 	TenantObject
-	Body client.UserUpdate
+	Body apiv1.UserUpdate
 }
 
 type (
-	userPage        = Body[client.Page[fleet.User]]
+	userPage        = Body[apiv1.Page[fleet.User]]
 	userBody        = Body[fleet.User]
-	userRevokedBody = Body[client.UserRevoked]
+	userRevokedBody = Body[apiv1.UserRevoked]
 )
 
 func (a *API) operatorUserList(_ context.Context, in *UserQuery) (*userPage, error) {
@@ -89,7 +89,7 @@ func (a *API) userList(_ context.Context, in *TenantUserQuery) (*userPage, error
 	return a.users(in.tenant(), in.UserQuery)
 }
 
-func (a *API) operatorUserCreate(ctx context.Context, in *Input[client.UserCreate]) (*userBody, error) {
+func (a *API) operatorUserCreate(ctx context.Context, in *Input[apiv1.UserCreate]) (*userBody, error) {
 	return a.createUser(ctx, "", in.Body)
 }
 
@@ -131,11 +131,11 @@ func (a *API) userEnable(ctx context.Context, in *TenantObject) (*userRevokedBod
 	return a.setUserDisabled(ctx, in.ID, in.tenant(), false)
 }
 
-func (a *API) operatorUserDelete(ctx context.Context, in *IDPath) (*Body[client.Settled], error) {
+func (a *API) operatorUserDelete(ctx context.Context, in *IDPath) (*Body[apiv1.Settled], error) {
 	return a.deleteUser(ctx, in.ID, "")
 }
 
-func (a *API) userDelete(ctx context.Context, in *TenantObject) (*Body[client.Settled], error) {
+func (a *API) userDelete(ctx context.Context, in *TenantObject) (*Body[apiv1.Settled], error) {
 	return a.deleteUser(ctx, in.ID, in.tenant())
 }
 
@@ -165,7 +165,7 @@ func (a *API) manageableUser(ctx context.Context, name string, tenant fleet.Tena
 	return u, a.requireAll(ctx, "managing user "+string(u.ID), a.view().UserPermissions(u))
 }
 
-func (a *API) createUser(ctx context.Context, tenant fleet.TenantID, in client.UserCreate) (*userBody, error) {
+func (a *API) createUser(ctx context.Context, tenant fleet.TenantID, in apiv1.UserCreate) (*userBody, error) {
 	id := fleet.NewUserID(in.ID, tenant)
 	if err := a.requireAll(ctx, "granting these roles", a.view().RolePermissions(tenant, in.Roles...)); err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func (a *API) createUser(ctx context.Context, tenant fleet.TenantID, in client.U
 	return &userBody{Body: u}, err
 }
 
-func (a *API) updateUser(ctx context.Context, name string, tenant fleet.TenantID, in client.UserUpdate) (*userBody, error) {
+func (a *API) updateUser(ctx context.Context, name string, tenant fleet.TenantID, in apiv1.UserUpdate) (*userBody, error) {
 	u, err := a.editUser(ctx, name, tenant, func(spec *fleet.UserSpec) {
 		set(&spec.Name, in.Name)
 		set(&spec.Email, in.Email)
@@ -205,10 +205,10 @@ func (a *API) setUserDisabled(ctx context.Context, name string, tenant fleet.Ten
 	if err != nil {
 		return nil, err
 	}
-	return &userRevokedBody{Body: client.UserRevoked{User: u, Settled: a.settle(ctx, u.Revision)}}, nil
+	return &userRevokedBody{Body: apiv1.UserRevoked{User: u, Settled: a.settle(ctx, u.Revision)}}, nil
 }
 
-func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID) (*Body[client.Settled], error) {
+func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID) (*Body[apiv1.Settled], error) {
 	_, err := retryOnConflict(ctx, func() (any, error) {
 		u, err := a.manageableUser(ctx, name, tenant)
 		if err != nil {
@@ -219,7 +219,7 @@ func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID
 	if err != nil {
 		return nil, err
 	}
-	return &Body[client.Settled]{Body: a.settle(ctx, a.view().Index())}, nil
+	return &Body[apiv1.Settled]{Body: a.settle(ctx, a.view().Index())}, nil
 }
 
 func (a *API) registerRoles() {
@@ -239,12 +239,12 @@ func (a *API) registerRoles() {
 // RoleCreateInput is the request to create a tenant role.
 type RoleCreateInput struct {
 	TenantPath
-	Body client.RoleCreate
+	Body apiv1.RoleCreate
 }
 
 type (
-	rolePage = Body[client.Page[client.Role]]
-	roleBody = Body[client.Role]
+	rolePage = Body[apiv1.Page[apiv1.Role]]
+	roleBody = Body[apiv1.Role]
 )
 
 func (a *API) operatorRoleList(_ context.Context, _ *ReadQuery) (*rolePage, error) {
@@ -255,7 +255,7 @@ func (a *API) roleList(_ context.Context, in *TenantRead) (*rolePage, error) {
 	return a.roles(in.tenant()), nil
 }
 
-func (a *API) operatorRoleCreate(ctx context.Context, in *Input[client.RoleCreate]) (*roleBody, error) {
+func (a *API) operatorRoleCreate(ctx context.Context, in *Input[apiv1.RoleCreate]) (*roleBody, error) {
 	return a.createRole(ctx, "", in.Body)
 }
 
@@ -273,10 +273,10 @@ func (a *API) roleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], e
 
 // roles returns all roles of a scope. There are too few to paginate.
 func (a *API) roles(tenant fleet.TenantID) *rolePage {
-	out := client.Page[client.Role]{}
+	out := apiv1.Page[apiv1.Role]{}
 	for _, name := range fleet.BuiltinRoles() {
 		p, _ := fleet.BuiltinPermissions(name)
-		out.Items = append(out.Items, client.Role{Name: name, Builtin: true, Tenant: tenant, Permissions: p.InScope(tenant).List()})
+		out.Items = append(out.Items, apiv1.Role{Name: name, Builtin: true, Tenant: tenant, Permissions: p.InScope(tenant).List()})
 	}
 	for _, r := range a.view().RolesOf(tenant) {
 		out.Items = append(out.Items, roleView(r))
@@ -284,11 +284,11 @@ func (a *API) roles(tenant fleet.TenantID) *rolePage {
 	return &rolePage{Body: out}
 }
 
-func roleView(r fleet.CustomRole) client.Role {
-	return client.Role{Name: r.Name, Tenant: r.Tenant, Comment: r.Comment, Permissions: r.Permissions}
+func roleView(r fleet.CustomRole) apiv1.Role {
+	return apiv1.Role{Name: r.Name, Tenant: r.Tenant, Comment: r.Comment, Permissions: r.Permissions}
 }
 
-func (a *API) createRole(ctx context.Context, tenant fleet.TenantID, in client.RoleCreate) (*roleBody, error) {
+func (a *API) createRole(ctx context.Context, tenant fleet.TenantID, in apiv1.RoleCreate) (*roleBody, error) {
 	if err := a.requireAll(ctx, "a role with these permissions", fleet.NewPermissionSet(in.Permissions...)); err != nil {
 		return nil, err
 	}
@@ -315,7 +315,7 @@ func (a *API) accessShow(_ context.Context, _ *ReadQuery) (*Body[fleet.AccessPol
 	return &Body[fleet.AccessPolicy]{Body: a.view().Access()}, nil
 }
 
-func (a *API) accessUpdate(ctx context.Context, in *Input[client.AccessUpdate]) (*Body[fleet.AccessPolicy], error) {
+func (a *API) accessUpdate(ctx context.Context, in *Input[apiv1.AccessUpdate]) (*Body[fleet.AccessPolicy], error) {
 	p, err := retryOnConflict(ctx, func() (fleet.AccessPolicy, error) {
 		p := a.view().Access()
 		set(&p.TwoPersonApproval, in.Body.TwoPersonApproval)

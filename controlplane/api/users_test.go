@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -25,10 +25,10 @@ func scopePath(tenant fleet.TenantID, rest string) string {
 // userToken creates a user and returns a personal token for it.
 func (f *fixture) userToken(name string, tenant fleet.TenantID, roles ...fleet.RoleName) (token string) {
 	f.t.Helper()
-	f.op().call("POST", scopePath(tenant, "users"), client.UserCreate{ID: name, Roles: roles}).want(201)
-	var first, personal client.TokenCreated
-	f.op().call("POST", scopePath(tenant, "tokens"), client.TokenCreate{User: name}).want(201).into(&first)
-	f.at(0, first.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&personal)
+	f.op().call("POST", scopePath(tenant, "users"), apiv1.UserCreate{ID: name, Roles: roles}).want(201)
+	var first, personal apiv1.TokenCreated
+	f.op().call("POST", scopePath(tenant, "tokens"), apiv1.TokenCreate{User: name}).want(201).into(&first)
+	f.at(0, first.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&personal)
 	f.at(0, first.Secret).call("GET", "/v1/whoami", nil).want(401) // replaced by the rotation
 	return personal.Secret
 }
@@ -151,70 +151,70 @@ func TestAuthorize_BuiltinRoles(t *testing.T) {
 func TestAuthorize_NoPrivilegeEscalation(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
-	var manager client.TokenCreated
+	var manager apiv1.TokenCreated
 	// May manage users and tokens, but not hosts.
 	limited := []fleet.Permission{fleet.PermUsersRead, fleet.PermUsersWrite, fleet.PermTokensRead, fleet.PermTokensWrite}
-	f.op().call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "manager", Permissions: limited}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "mia", Roles: []fleet.RoleName{"manager"}}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "adam", Roles: []fleet.RoleName{"administrator"}}).want(201)
-	var adams client.TokenCreated
-	f.op().call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "adam"}).want(201).into(&adams)
-	f.op().call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(201).into(&manager)
+	f.op().call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "manager", Permissions: limited}).want(201)
+	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "mia", Roles: []fleet.RoleName{"manager"}}).want(201)
+	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "adam", Roles: []fleet.RoleName{"administrator"}}).want(201)
+	var adams apiv1.TokenCreated
+	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "adam"}).want(201).into(&adams)
+	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(201).into(&manager)
 	mia := f.at(0, manager.Secret)
 	for name, got := range map[string]response{
-		"create user with stronger role":    mia.call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
-		"grant self a stronger role":        mia.call("PATCH", "/v1/tenants/red/users/mia", client.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
-		"create stronger role":              mia.call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
-		"create unrestricted service token": mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}),
-		"create stronger service token":     mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
-		"create administrator token":        mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "adam"}),
+		"create user with stronger role":    mia.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
+		"grant self a stronger role":        mia.call("PATCH", "/v1/tenants/red/users/mia", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
+		"create stronger role":              mia.call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
+		"create unrestricted service token": mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}),
+		"create stronger service token":     mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
+		"create administrator token":        mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "adam"}),
 		"delete administrator":              mia.call("DELETE", "/v1/tenants/red/users/adam", nil),
 		"disable administrator":             mia.call("POST", "/v1/tenants/red/users/adam/disable", nil),
 		"revoke stronger token":             mia.call("DELETE", "/v1/tenants/red/tokens/"+string(adams.ID), nil),
-		"create operator user":              mia.call("POST", "/v1/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
+		"create operator user":              mia.call("POST", "/v1/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
 	} {
 		if got.status != 403 {
 			t.Errorf("%s: got %d %s, want 403", name, got.status, got.body)
 		}
 	}
-	mia.call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "max", Roles: []fleet.RoleName{"manager"}}).want(201)
+	mia.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "max", Roles: []fleet.RoleName{"manager"}}).want(201)
 
 	// A restricted token cannot create or rotate to a broader token.
-	var narrow, rotated client.TokenCreated
-	mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
-	var who client.Whoami
+	var narrow, rotated apiv1.TokenCreated
+	mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
+	var who apiv1.Whoami
 	f.at(0, narrow.Secret).call("GET", "/v1/whoami", nil).want(200).into(&who)
 	if diff := cmp.Diff([]fleet.Permission{fleet.PermTokensWrite}, who.Permissions); diff != "" {
 		t.Error(diff) // mia lacks hosts:write
 	}
-	f.at(0, narrow.Secret).call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(403)
-	f.at(0, narrow.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&rotated)
+	f.at(0, narrow.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(403)
+	f.at(0, narrow.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&rotated)
 	f.at(0, rotated.Secret).call("GET", "/v1/tenants/red/users", nil).want(403)
 	// Removing a role also affects existing tokens.
-	f.op().call("PATCH", "/v1/tenants/red/users/mia", client.UserUpdate{Roles: &[]fleet.RoleName{"read_only"}}).want(200)
-	f.at(0, rotated.Secret).call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(403)
+	f.op().call("PATCH", "/v1/tenants/red/users/mia", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"read_only"}}).want(200)
+	f.at(0, rotated.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(403)
 }
 
 func TestTokenCreate_Lifetime(t *testing.T) {
 	f := open(t, 1)
-	f.op().call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
+	f.op().call("POST", "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	for _, test := range []struct {
-		in       client.TokenCreate
+		in       apiv1.TokenCreate
 		status   int
 		lifetime time.Duration
 	}{
-		{client.TokenCreate{User: "alice"}, 201, fleet.DefaultTokenLifetime},
-		{client.TokenCreate{User: "alice", TTL: "1h"}, 201, time.Hour},
-		{client.TokenCreate{User: "alice", TTL: "8761h"}, 422, 0},
-		{client.TokenCreate{User: "alice", TTL: "0s"}, 422, 0},
-		{client.TokenCreate{User: "alice", TTL: "-1h"}, 422, 0},
-		{client.TokenCreate{User: "alice", TTL: "x"}, 422, 0},
-		{client.TokenCreate{User: "nobody"}, 404, 0},
-		{client.TokenCreate{Permissions: []fleet.Permission{"root"}}, 422, 0},
-		{client.TokenCreate{}, 201, 0},
-		{client.TokenCreate{TTL: "87600h"}, 201, 87600 * time.Hour},
+		{apiv1.TokenCreate{User: "alice"}, 201, fleet.DefaultTokenLifetime},
+		{apiv1.TokenCreate{User: "alice", TTL: "1h"}, 201, time.Hour},
+		{apiv1.TokenCreate{User: "alice", TTL: "8761h"}, 422, 0},
+		{apiv1.TokenCreate{User: "alice", TTL: "0s"}, 422, 0},
+		{apiv1.TokenCreate{User: "alice", TTL: "-1h"}, 422, 0},
+		{apiv1.TokenCreate{User: "alice", TTL: "x"}, 422, 0},
+		{apiv1.TokenCreate{User: "nobody"}, 404, 0},
+		{apiv1.TokenCreate{Permissions: []fleet.Permission{"root"}}, 422, 0},
+		{apiv1.TokenCreate{}, 201, 0},
+		{apiv1.TokenCreate{TTL: "87600h"}, 201, 87600 * time.Hour},
 	} {
-		var created client.TokenCreated
+		var created apiv1.TokenCreated
 		if got := f.op().call("POST", "/v1/tokens", test.in); got.status != test.status {
 			t.Errorf("%+v: %d %s", test.in, got.status, got.body)
 		} else if test.status == 201 {
@@ -225,9 +225,9 @@ func TestTokenCreate_Lifetime(t *testing.T) {
 		}
 	}
 	f.op().call("PATCH", "/v1/access", map[string]any{"max_token_days": 1}).want(200)
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice", TTL: "25h"}).want(422)
-	var created client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&created)
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{User: "alice", TTL: "25h"}).want(422)
+	var created apiv1.TokenCreated
+	f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{User: "alice"}).want(201).into(&created)
 	if created.ExpiresAt.Sub(created.CreatedAt) > 24*time.Hour {
 		t.Errorf("token expires at %s, want within a day", created.ExpiresAt)
 	}
@@ -296,9 +296,9 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 		next(t, lines)
 		streams = append(streams, lines)
 	}
-	var ended client.UserRevoked
+	var ended apiv1.UserRevoked
 	f.at(1, adam).call("POST", "/v1/tenants/red/users/carol/disable", nil).want(200).into(&ended)
-	if diff := cmp.Diff(client.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}}, ended.Settled); diff != "" {
+	if diff := cmp.Diff(apiv1.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}}, ended.Settled); diff != "" {
 		t.Error(diff)
 	}
 	for i := range f.members {
@@ -325,7 +325,7 @@ func TestFlushTokenUsage(t *testing.T) {
 	f := open(t, 2)
 	alice := f.userToken("alice", "", "analyst")
 	idle := func(who string) int {
-		var p client.Page[fleet.User]
+		var p apiv1.Page[fleet.User]
 		f.op().call("GET", "/v1/users?idle="+who, nil).want(200).into(&p)
 		return len(p.Items)
 	}
@@ -365,16 +365,16 @@ func TestUsers_TenantIsolation(t *testing.T) {
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	for _, token := range []string{red, blue} { // the same name in two tenants does not conflict
 		tenant := map[string]string{red: "red", blue: "blue"}[token]
-		f.at(0, token).call("POST", "/v1/tenants/"+tenant+"/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
+		f.at(0, token).call("POST", "/v1/tenants/"+tenant+"/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	}
-	f.at(0, red).call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}).want(201)
-	f.at(0, blue).call("POST", "/v1/tenants/blue/users", client.UserCreate{ID: "bob", Roles: []fleet.RoleName{"r"}}).want(404)
+	f.at(0, red).call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}).want(201)
+	f.at(0, blue).call("POST", "/v1/tenants/blue/users", apiv1.UserCreate{ID: "bob", Roles: []fleet.RoleName{"r"}}).want(404)
 	f.at(0, red).call("DELETE", "/v1/tenants/blue/users/alice", nil).want(404)
 	f.at(0, red).call("GET", "/v1/tenants/red/users/alice@blue", nil).want(404)
 	for _, id := range []string{"alice@blue", "a b", "", "Alice", strings.Repeat("a", 64)} {
-		f.at(0, red).call("POST", "/v1/tenants/red/users", client.UserCreate{ID: id, Roles: []fleet.RoleName{}}).want(422)
+		f.at(0, red).call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: id, Roles: []fleet.RoleName{}}).want(422)
 	}
-	var p client.Page[fleet.User]
+	var p apiv1.Page[fleet.User]
 	f.at(0, red).call("GET", "/v1/tenants/red/users", nil).want(200).into(&p)
 	if len(p.Items) != 1 || p.Items[0].ID != "alice@red" {
 		t.Errorf("red sees %+v", p.Items)
@@ -387,10 +387,10 @@ func TestUsers_TenantIsolation(t *testing.T) {
 
 func TestAudit_RecordsReason(t *testing.T) {
 	f := open(t, 2)
-	f.at(1, f.operator).with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{}}).want(201)
+	f.at(1, f.operator).with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{}}).want(201)
 	entries := f.audit()
 	if e := entries[len(entries)-1]; e.Reason != "ticket 7" {
 		t.Errorf("got %+v", e)
 	}
-	f.op().with("Edgefleet-Reason", strings.Repeat("x", fleet.MaxCommentLength+1)).call(http.MethodPost, "/v1/users", client.UserCreate{ID: "bob"}).want(413)
+	f.op().with("Edgefleet-Reason", strings.Repeat("x", fleet.MaxCommentLength+1)).call(http.MethodPost, "/v1/users", apiv1.UserCreate{ID: "bob"}).want(413)
 }

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -34,12 +34,12 @@ type RegionRead struct {
 }
 
 // regions returns the regions that have nodes or are withdrawn, sorted by name.
-func regions(v *state.View) []client.RegionStatus {
+func regions(v *state.View) []apiv1.RegionStatus {
 	withdrawn := v.Withdrawn()
-	found := map[fleet.RegionName]*client.RegionStatus{}
-	at := func(name fleet.RegionName) *client.RegionStatus {
+	found := map[fleet.RegionName]*apiv1.RegionStatus{}
+	at := func(name fleet.RegionName) *apiv1.RegionStatus {
 		if found[name] == nil {
-			found[name] = &client.RegionStatus{Region: fleet.Region{Name: name}}
+			found[name] = &apiv1.RegionStatus{Region: fleet.Region{Name: name}}
 		}
 		return found[name]
 	}
@@ -66,7 +66,7 @@ func regions(v *state.View) []client.RegionStatus {
 			r.InDNS++
 		}
 	}
-	list := make([]client.RegionStatus, 0, len(found))
+	list := make([]apiv1.RegionStatus, 0, len(found))
 	for _, name := range slices.Sorted(maps.Keys(found)) {
 		if r := found[name]; r.Nodes > 0 || r.Withdrawn != nil {
 			list = append(list, *r)
@@ -75,14 +75,14 @@ func regions(v *state.View) []client.RegionStatus {
 	return list
 }
 
-func (a *API) regionList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.RegionStatus]], error) {
-	return &Body[client.Page[client.RegionStatus]]{Body: client.Page[client.RegionStatus]{Items: regions(a.view())}}, nil
+func (a *API) regionList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.RegionStatus]], error) {
+	return &Body[apiv1.Page[apiv1.RegionStatus]]{Body: apiv1.Page[apiv1.RegionStatus]{Items: regions(a.view())}}, nil
 }
 
-func (a *API) regionShow(_ context.Context, in *RegionRead) (*Body[client.RegionStatus], error) {
+func (a *API) regionShow(_ context.Context, in *RegionRead) (*Body[apiv1.RegionStatus], error) {
 	for _, r := range regions(a.view()) {
 		if string(r.Name) == in.Name {
-			return &Body[client.RegionStatus]{Body: r}, nil
+			return &Body[apiv1.RegionStatus]{Body: r}, nil
 		}
 	}
 	return nil, fleet.NewError(fleet.ErrNotFound, "region", "region %s has no nodes and is not withdrawn", in.Name)
@@ -91,7 +91,7 @@ func (a *API) regionShow(_ context.Context, in *RegionRead) (*Body[client.Region
 // RegionWithdrawInput is the request to withdraw a region.
 type RegionWithdrawInput struct {
 	RegionPath
-	Body client.RegionWithdraw
+	Body apiv1.RegionWithdraw
 }
 
 func (a *API) regionWithdraw(ctx context.Context, in *RegionWithdrawInput) (*Body[fleet.Region], error) {
@@ -119,10 +119,10 @@ func (a *API) putRegion(ctx context.Context, b command.RegionPut) (*Body[fleet.R
 	return &Body[fleet.Region]{Body: r}, err
 }
 
-func (a *API) zoneShow(context.Context, *ReadQuery) (*Body[client.Zone], error) {
-	return &Body[client.Zone]{Body: a.o.Zone()}, nil
+func (a *API) zoneShow(context.Context, *ReadQuery) (*Body[apiv1.Zone], error) {
+	return &Body[apiv1.Zone]{Body: a.o.Zone()}, nil
 }
 
-func (a *API) zoneChecks(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Check]], error) {
-	return &Body[client.Page[fleet.Check]]{Body: client.Page[fleet.Check]{Items: a.o.CheckZone(ctx)}}, nil
+func (a *API) zoneChecks(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Check]], error) {
+	return &Body[apiv1.Page[fleet.Check]]{Body: apiv1.Page[fleet.Check]{Items: a.o.CheckZone(ctx)}}, nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -27,7 +27,7 @@ func TestRegion_WithdrawAndRestore(t *testing.T) {
 	f.edgeNode("n2", "us", "198.51.100.2")
 	inDNS := func(want map[fleet.RegionName]int) {
 		t.Helper()
-		var p client.Page[client.RegionStatus]
+		var p apiv1.Page[apiv1.RegionStatus]
 		f.op().call("GET", "/v1/regions", nil).want(200).into(&p)
 		got := map[fleet.RegionName]int{}
 		for _, r := range p.Items {
@@ -39,20 +39,20 @@ func TestRegion_WithdrawAndRestore(t *testing.T) {
 	}
 	inDNS(map[fleet.RegionName]int{"eu": 1, "us": 1})
 	before := len(f.audit())
-	f.op().call("POST", "/v1/regions/eu/withdraw", client.RegionWithdraw{}).want(200)
+	f.op().call("POST", "/v1/regions/eu/withdraw", apiv1.RegionWithdraw{}).want(200)
 	inDNS(map[fleet.RegionName]int{"eu": 0, "us": 1})
-	if p := f.op().call("POST", "/v1/regions/us/withdraw", client.RegionWithdraw{}).want(409); !strings.Contains(p.Detail, "no healthy node of group default is left") {
+	if p := f.op().call("POST", "/v1/regions/us/withdraw", apiv1.RegionWithdraw{}).want(409); !strings.Contains(p.Detail, "no healthy node of group default is left") {
 		t.Error(p.Detail)
 	}
-	f.op().call("POST", "/v1/regions/us/withdraw", client.RegionWithdraw{Force: true}).want(200)
+	f.op().call("POST", "/v1/regions/us/withdraw", apiv1.RegionWithdraw{Force: true}).want(200)
 	inDNS(map[fleet.RegionName]int{"eu": 1, "us": 0}) // eu was not forced and is the only region left
 	f.op().call("POST", "/v1/regions/us/restore", nil).want(200)
 	f.op().call("POST", "/v1/regions/us/restore", nil).want(409)
-	f.op().call("POST", "/v1/regions/mars/withdraw", client.RegionWithdraw{}).want(404)
+	f.op().call("POST", "/v1/regions/mars/withdraw", apiv1.RegionWithdraw{}).want(404)
 	f.op().call("GET", "/v1/regions/mars", nil).want(404)
 	f.op().call("GET", "/v1/dns/zone", nil).want(200)
 	f.op().call("GET", "/v1/dns/checks", nil).want(200)
-	var budget client.CertBudget
+	var budget apiv1.CertBudget
 	f.op().call("GET", "/v1/certs/budget", nil).want(200).into(&budget)
 	if len(budget.CAs) != 1 || budget.CAs[0].State != "ok" {
 		t.Errorf("%+v", budget)
@@ -62,7 +62,7 @@ func TestRegion_WithdrawAndRestore(t *testing.T) {
 	}
 	customer := f.tenant("acme", fleet.SecurityEdge)
 	f.at(0, customer).call("GET", "/v1/regions", nil).want(403)
-	f.at(0, customer).call("POST", "/v1/regions/eu/withdraw", client.RegionWithdraw{}).want(403)
+	f.at(0, customer).call("POST", "/v1/regions/eu/withdraw", apiv1.RegionWithdraw{}).want(403)
 	f.at(0, customer).call("GET", "/v1/dns/zone", nil).want(403)
 	f.at(0, customer).call("GET", "/v1/certs/budget", nil).want(403)
 }

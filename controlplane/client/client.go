@@ -22,6 +22,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -168,7 +169,7 @@ func (c *Client) roundTrip(ctx context.Context, r request) ([]byte, error) {
 			}
 		}
 	}
-	var p *Problem
+	var p *apiv1.Problem
 	if errors.Is(err, fleet.ErrUnavailable) && r.method != http.MethodGet && !errors.As(err, &p) {
 		return nil, outcomeUnknownError{err} // truncated response
 	}
@@ -266,7 +267,7 @@ func readResponse(res *http.Response) ([]byte, error) {
 		return nil, fmt.Errorf("%w: the response exceeds %d bytes: request fewer items", fleet.ErrTooLarge, maxBody)
 	}
 	if res.StatusCode == http.StatusAccepted {
-		pending := &PendingApprovalError{}
+		pending := &apiv1.PendingApprovalError{}
 		if err := json.Unmarshal(body, &pending.Approval); err == nil && pending.ID != "" {
 			return nil, pending
 		}
@@ -274,7 +275,7 @@ func readResponse(res *http.Response) ([]byte, error) {
 	if res.StatusCode < 300 {
 		return body, nil
 	}
-	p := &Problem{}
+	p := &apiv1.Problem{}
 	if err := json.Unmarshal(body, p); err != nil || p.Kind == "" {
 		return nil, fmt.Errorf("%w: the server returned %s, which is not an Edgefleet API error: check the address", fleet.ErrUnavailable, res.Status)
 	}
@@ -299,7 +300,7 @@ func All[T any](ctx context.Context, c *Client, path string, query url.Values) (
 	q := url.Values{}
 	maps.Copy(q, query)
 	for {
-		page, err := Get[Page[T]](ctx, c, path, q)
+		page, err := Get[apiv1.Page[T]](ctx, c, path, q)
 		if err != nil {
 			return nil, err
 		}

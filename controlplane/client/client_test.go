@@ -20,6 +20,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -145,13 +146,13 @@ func TestProblem_Unwrap(t *testing.T) {
 		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied, "not_found": fleet.ErrNotFound,
 		"conflict": fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited, "sealed": fleet.ErrSealed,
 	} {
-		want := client.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "what to do", RequestID: "r1"}
+		want := apiv1.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "what to do", RequestID: "r1"}
 		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(want.Status)
 			_ = json.NewEncoder(w).Encode(want)
 		})
 		_, err := open(t, s.ca(), s.addr()).Raw(t.Context(), http.MethodPost, "/v1/x", nil, nil)
-		var got *client.Problem
+		var got *apiv1.Problem
 		if !errors.As(err, &got) || *got != want {
 			t.Errorf("%s: got %v", kind, err)
 		}

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -162,7 +163,7 @@ func TestMutate_PendingApproval(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = c.Do(t.Context(), http.MethodDelete, "/v1/any", nil, nil, nil)
-	var pending *client.PendingApprovalError
+	var pending *apiv1.PendingApprovalError
 	if !errors.As(err, &pending) || pending.ID != "ap-1" || errors.Is(err, fleet.ErrOutcomeUnknown) || sent.Load() != 1 {
 		t.Errorf("%v after %d requests", err, sent.Load())
 	}

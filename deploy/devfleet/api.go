@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -33,13 +34,13 @@ func newAPI(addrs []string, ca []byte, token string) (*api, error) {
 	return &api{c, addrs, ca}, nil
 }
 
-func (a *api) cluster(ctx context.Context) (client.ClusterStatus, error) {
-	return client.Get[client.ClusterStatus](ctx, a.client, "/v1/cluster", nil)
+func (a *api) cluster(ctx context.Context) (apiv1.ClusterStatus, error) {
+	return client.Get[apiv1.ClusterStatus](ctx, a.client, "/v1/cluster", nil)
 }
 
 func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error) {
-	t, err := retryUnavailable(ctx, func() (client.JoinTokenCreated, error) {
-		t, err := client.Post[client.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", client.JoinTokenCreate{Kind: kind})
+	t, err := retryUnavailable(ctx, func() (apiv1.JoinTokenCreated, error) {
+		t, err := client.Post[apiv1.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: kind})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
@@ -48,7 +49,7 @@ func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error
 // setBake sets how long the canary node runs a tenant's change before it is promoted.
 func (a *api) setBake(ctx context.Context, seconds int) error {
 	_, err := retryUnavailable(ctx, func() (any, error) {
-		return nil, a.client.Do(ctx, http.MethodPost, "/v1/groups/"+string(fleet.DefaultGroup)+"/canary", nil, client.CanarySet{BakeSeconds: seconds}, nil)
+		return nil, a.client.Do(ctx, http.MethodPost, "/v1/groups/"+string(fleet.DefaultGroup)+"/canary", nil, apiv1.CanarySet{BakeSeconds: seconds}, nil)
 	})
 	return err
 }
@@ -59,12 +60,12 @@ func (a *api) nodes(ctx context.Context) ([]fleet.Node, error) {
 
 // addTenant creates a tenant that may use loopback origins and returns a token scoped to it.
 func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) {
-	in := client.TenantCreate{ID: id, Name: "Demo shop", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	in := apiv1.TenantCreate{ID: id, Name: "Demo shop", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
 	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) { return client.Post[fleet.Tenant](ctx, a.client, "/v1/tenants", in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
 		return "", err
 	}
-	t, err := retryUnavailable(ctx, func() (client.TokenCreated, error) {
-		t, err := client.Post[client.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), client.TokenCreate{Comment: "devfleet"})
+	t, err := retryUnavailable(ctx, func() (apiv1.TokenCreated, error) {
+		t, err := client.Post[apiv1.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), apiv1.TokenCreate{Comment: "devfleet"})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
@@ -98,9 +99,9 @@ func retryUnavailable[T any](ctx context.Context, call func() (T, error)) (T, er
 func tenantPath(t fleet.TenantID, rest string) string { return "/v1/tenants/" + string(t) + "/" + rest }
 
 func (a *api) addHost(ctx context.Context, t fleet.TenantID, name fleet.HostName, origin string) ([]fleet.Record, error) {
-	in := client.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
-	h, err := retryUnavailable(ctx, func() (client.HostView, error) {
-		return client.Post[client.HostView](ctx, a.client, tenantPath(t, "hosts"), in)
+	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
+	h, err := retryUnavailable(ctx, func() (apiv1.HostView, error) {
+		return client.Post[apiv1.HostView](ctx, a.client, tenantPath(t, "hosts"), in)
 	})
 	if errors.Is(err, fleet.ErrConflict) { // an earlier attempt with an unknown outcome created it
 		h, err = a.host(ctx, t, name)
@@ -108,13 +109,13 @@ func (a *api) addHost(ctx context.Context, t fleet.TenantID, name fleet.HostName
 	return h.Records, err
 }
 
-func (a *api) host(ctx context.Context, t fleet.TenantID, name fleet.HostName) (client.HostView, error) {
-	return client.Get[client.HostView](ctx, a.client, tenantPath(t, "hosts/"+string(name)), nil)
+func (a *api) host(ctx context.Context, t fleet.TenantID, name fleet.HostName) (apiv1.HostView, error) {
+	return client.Get[apiv1.HostView](ctx, a.client, tenantPath(t, "hosts/"+string(name)), nil)
 }
 
 func (a *api) setMode(ctx context.Context, t fleet.TenantID, name fleet.HostName, m fleet.Mode) error {
 	_, err := retryUnavailable(ctx, func() (any, error) {
-		return nil, a.client.Do(ctx, http.MethodPatch, tenantPath(t, "hosts/"+string(name)), nil, client.HostUpdate{Mode: &m}, nil, client.IfMatchAny())
+		return nil, a.client.Do(ctx, http.MethodPatch, tenantPath(t, "hosts/"+string(name)), nil, apiv1.HostUpdate{Mode: &m}, nil, client.IfMatchAny())
 	})
 	return err
 }
@@ -122,11 +123,11 @@ func (a *api) setMode(ctx context.Context, t fleet.TenantID, name fleet.HostName
 // addRule adds a rule that blocks requests matching pattern.
 func (a *api) addRule(ctx context.Context, t fleet.TenantID, pattern, comment string) error {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom, Comment: comment}
-	return a.client.Do(ctx, http.MethodPost, tenantPath(t, "rules"), nil, client.RuleCreate{Spec: spec}, nil)
+	return a.client.Do(ctx, http.MethodPost, tenantPath(t, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil)
 }
 
-func (a *api) rulesetStatus(ctx context.Context, t fleet.TenantID) (client.RulesetStatus, error) {
-	return client.Get[client.RulesetStatus](ctx, a.client, tenantPath(t, "ruleset/status"), nil)
+func (a *api) rulesetStatus(ctx context.Context, t fleet.TenantID) (apiv1.RulesetStatus, error) {
+	return client.Get[apiv1.RulesetStatus](ctx, a.client, tenantPath(t, "ruleset/status"), nil)
 }
 
 // events returns all of the tenant's events as raw JSON.

@@ -23,6 +23,7 @@ import (
 	"github.com/nats-io/nats.go"
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -249,15 +250,15 @@ func (s *secrets) addWebhook() {
 	ctx := s.t.Context()
 	s.receiver = newReceiver(s.t)
 	targets := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	if err := s.operator(s.t).Do(ctx, http.MethodPatch, "/v1/tenants/"+string(s.Tenant), nil, client.TenantUpdate{AllowedTargets: &targets}, nil, client.IfMatchAny()); err != nil {
+	if err := s.operator(s.t).Do(ctx, http.MethodPatch, "/v1/tenants/"+string(s.Tenant), nil, apiv1.TenantUpdate{AllowedTargets: &targets}, nil, client.IfMatchAny()); err != nil {
 		s.t.Fatal(err)
 	}
 	const address, header = "tok-in-address-5b1d0c7e9a42", "bearer-of-header-c3f7e2a98d10"
-	in := client.IntegrationCreate{
+	in := apiv1.IntegrationCreate{
 		ID: "siem", URL: s.receiver.URL + "/" + address, Headers: map[string]string{"Authorization": "Bearer " + header},
 		Spec: &fleet.IntegrationSpec{CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.receiver.Certificate().Raw}))},
 	}
-	created, err := client.Post[client.IntegrationCreated](ctx, s.tenant(s.t), tenantPath(s.Tenant, "integrations"), in)
+	created, err := client.Post[apiv1.IntegrationCreated](ctx, s.tenant(s.t), tenantPath(s.Tenant, "integrations"), in)
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -229,7 +230,7 @@ func newProxiedCluster(t *testing.T, f *devFleet, host fleet.HostName, reapAfter
 		return c
 	}
 	d.operator = connect(d.token())
-	in := client.TenantCreate{ID: proxiedTenant, Name: "Apart", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	in := apiv1.TenantCreate{ID: proxiedTenant, Name: "Apart", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
 	if _, err := client.Post[fleet.Tenant](t.Context(), d.operator, "/v1/tenants", in); err != nil {
 		t.Fatal(err)
 	}
@@ -283,8 +284,8 @@ func (f *devFleet) acmeDirectory(t *testing.T) string {
 // claim adds a host for the tenant and returns its API path.
 func (d *proxiedCluster) claim(t *testing.T, f *devFleet, name fleet.HostName) (path string) {
 	t.Helper()
-	in := client.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: f.Origin}}, Mode: fleet.ModeBlock}
-	if _, err := client.Post[client.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts"), in); err != nil {
+	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: f.Origin}}, Mode: fleet.ModeBlock}
+	if _, err := client.Post[apiv1.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts"), in); err != nil {
 		t.Fatal(err)
 	}
 	return tenantPath(proxiedTenant, "hosts/"+string(name))
@@ -294,7 +295,7 @@ func (d *proxiedCluster) claim(t *testing.T, f *devFleet, name fleet.HostName) (
 // issued by HTTP-01.
 func (d *proxiedCluster) pointDNS(t *testing.T, f *devFleet, name fleet.HostName) {
 	t.Helper()
-	h, err := client.Get[client.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts/"+string(name)), nil)
+	h, err := client.Get[apiv1.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts/"+string(name)), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -313,14 +314,14 @@ func (d *proxiedCluster) protect(t *testing.T, f *devFleet, name fleet.HostName)
 // awaitActive waits until the host at path is active.
 func (d *proxiedCluster) awaitActive(t *testing.T, path string) fleet.HostObserved {
 	t.Helper()
-	var last client.HostView
+	var last apiv1.HostView
 	defer func() {
 		if t.Failed() {
 			t.Logf("%s: %+v", path, last.Observed)
 		}
 	}()
 	await(t, path+" is active", func() bool {
-		h, err := client.Get[client.HostView](t.Context(), d.tenant, path, nil)
+		h, err := client.Get[apiv1.HostView](t.Context(), d.tenant, path, nil)
 		last = h
 		return err == nil && isActive(h.Observed)
 	})
@@ -332,21 +333,21 @@ func (d *proxiedCluster) addRule(t *testing.T) (path string) {
 	t.Helper()
 	word := marker("forbidden")
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "convergence"}
-	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, client.RuleCreate{Spec: spec}, nil); err != nil {
+	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil); err != nil {
 		t.Fatal(err)
 	}
 	return "/?say=" + word
 }
 
 // rulesetStatus returns the deployment status of the tenant's rules.
-func (d *proxiedCluster) rulesetStatus(t *testing.T) (client.RulesetStatus, error) {
-	return client.Get[client.RulesetStatus](t.Context(), d.tenant, tenantPath(proxiedTenant, "ruleset/status"), nil)
+func (d *proxiedCluster) rulesetStatus(t *testing.T) (apiv1.RulesetStatus, error) {
+	return client.Get[apiv1.RulesetStatus](t.Context(), d.tenant, tenantPath(proxiedTenant, "ruleset/status"), nil)
 }
 
 // awaitLive waits until every node runs a ruleset newer than before.
 func (d *proxiedCluster) awaitLive(t *testing.T, before fleet.Version) {
 	t.Helper()
-	var last client.RulesetStatus
+	var last apiv1.RulesetStatus
 	defer func() {
 		if t.Failed() {
 			t.Logf("status: %+v; before: %+v", last, before)

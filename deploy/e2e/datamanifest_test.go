@@ -18,6 +18,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -201,10 +202,10 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	secret, page := marker("geheim"), marker("seen")
 	d.sendSecrets(t, page, secret)
 	d.triggerCounters(t, w)
-	var listed client.DataManifest
+	var listed apiv1.DataManifest
 	await(t, "the data manifest counts endpoint usage", func() bool {
 		var err error
-		listed, err = client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
+		listed, err = client.Get[apiv1.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
 		return err == nil && listed.Count(fleet.DataUsage).Count > 0
 	})
 	await(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, proxiedTenant, page); return ok })
@@ -237,18 +238,18 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 		for _, n := range now {
 			hits += n
 		}
-		m, err := client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
+		m, err := client.Get[apiv1.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
 		return err == nil && len(sent) > 0 && len(now) == len(stored)+len(sent) && m.Count(fleet.DataEvents).Count == hits
 	})
 }
 
 // checkDeclared verifies that the data manifest declares every field of every message, and that every class occurred.
-func (d *proxiedCluster) checkDeclared(t *testing.T, listed client.DataManifest, messages []message) {
+func (d *proxiedCluster) checkDeclared(t *testing.T, listed apiv1.DataManifest, messages []message) {
 	t.Helper()
 	seen := map[string]int{}
 	undeclared := map[string]bool{}
 	for _, m := range messages {
-		i := slices.IndexFunc(listed.Classes, func(c client.DataClass) bool {
+		i := slices.IndexFunc(listed.Classes, func(c apiv1.DataClass) bool {
 			return slices.ContainsFunc(c.Transports, func(carrier string) bool { return strings.HasPrefix(m.transport, carrier) })
 		})
 		if i < 0 {
@@ -291,7 +292,7 @@ func (d *proxiedCluster) checkDeclared(t *testing.T, listed client.DataManifest,
 func (d *proxiedCluster) triggerCounters(t *testing.T, w *interceptor) {
 	t.Helper()
 	spec := fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 100_000}, Comment: "manifest"}
-	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, client.RuleCreate{Spec: spec}, nil); err != nil {
+	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "a node publishes rate limit counters", func() bool {

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -242,7 +243,7 @@ func (m *member) replaceRules(ctx context.Context, writer int) (present, deleted
 	}
 	for i := 0; ; i++ {
 		id := fleet.RuleID(fmt.Sprintf("r-%d-%d", writer, i))
-		if _, err := client.Post[fleet.Rule](ctx, c, "/v1/tenants/red/rules", client.RuleCreate{ID: id, Spec: spec}); err != nil {
+		if _, err := client.Post[fleet.Rule](ctx, c, "/v1/tenants/red/rules", apiv1.RuleCreate{ID: id, Spec: spec}); err != nil {
 			return present, deleted, err
 		}
 		before := present

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -96,7 +97,7 @@ func startDrillCluster(t *testing.T) []*service {
 		all = append(all, supervise(t, m))
 	}
 	await(t, "three members vote", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), first.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), first.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -137,7 +138,7 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 		}
 		return n
 	}
-	status := func() (s client.ClusterStatus) {
+	status := func() (s apiv1.ClusterStatus) {
 		t.Helper()
 		await(t, "there is a leader", func() bool {
 			return json.Unmarshal([]byte(ctl("cluster", "status", "-o", "json").stdout), &s) == nil && s.Leader != ""
@@ -197,10 +198,10 @@ func TestDrills_RequireOptIn(t *testing.T) {
 	c := newCluster(t)
 	c.fleetctl("drill", "run", "leader-loss", "--yes").expectError(t, fleet.ExitConflict, "0 of 1 voters would remain")
 	var d fleet.Drill
-	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil, client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
+	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil, apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
 		t.Fatal(err)
 	}
-	err := c.client().Do(t.Context(), "POST", "/v1/cluster/members/m1/crash", nil, client.MemberCrash{Drill: d.ID}, nil)
+	err := c.client().Do(t.Context(), "POST", "/v1/cluster/members/m1/crash", nil, apiv1.MemberCrash{Drill: d.ID}, nil)
 	if err == nil || !strings.Contains(err.Error(), "drills: true") || !c.running() {
 		t.Errorf("%v", err)
 	}

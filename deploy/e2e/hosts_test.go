@@ -21,6 +21,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -43,9 +44,9 @@ func (a *hostScenario) hostPath(name fleet.HostName) string {
 	return tenantPath(proxiedTenant, "hosts/"+string(name))
 }
 
-func (a *hostScenario) show(t *testing.T, name fleet.HostName) (client.HostView, error) {
+func (a *hostScenario) show(t *testing.T, name fleet.HostName) (apiv1.HostView, error) {
 	t.Helper()
-	return client.Get[client.HostView](t.Context(), a.tenant, a.hostPath(name), nil)
+	return client.Get[apiv1.HostView](t.Context(), a.tenant, a.hostPath(name), nil)
 }
 
 // disconnect blocks both transports between the nodes and the control plane.
@@ -128,7 +129,7 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 	write(t, a.path("operator.token"), token)
 	a.launch()
 	await(t, "the control plane is back", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), a.operator, "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), a.operator, "/v1/cluster", nil)
 		return err == nil && s.Leader == "m1"
 	})
 }
@@ -148,12 +149,12 @@ func TestHosts_RestoreAndStolenNode(t *testing.T) {
 }
 
 func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
-	if _, err := client.Post[fleet.Tenant](t.Context(), a.operator, "/v1/tenants", client.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
+	if _, err := client.Post[fleet.Tenant](t.Context(), a.operator, "/v1/tenants", apiv1.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
 		t.Fatal(err)
 	}
-	claim := func() (client.HostView, error) {
-		in := client.HostCreate{Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
-		return client.Post[client.HostView](t.Context(), a.operator, tenantPath("rival", "hosts"), in)
+	claim := func() (apiv1.HostView, error) {
+		in := apiv1.HostCreate{Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
+		return client.Post[apiv1.HostView](t.Context(), a.operator, tenantPath("rival", "hosts"), in)
 	}
 	before, err := a.show(t, a.deleted)
 	if err != nil {

@@ -7,15 +7,16 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // addHost adds a host to the demo tenant.
-func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) client.HostView {
+func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) apiv1.HostView {
 	t.Helper()
-	in := client.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
-	h, err := client.Post[client.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts"), in)
+	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
+	h, err := client.Post[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts"), in)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,14 +27,14 @@ func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) cli
 func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok func(fleet.HostObserved) bool) fleet.HostObserved {
 	t.Helper()
 	c, path := f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name))
-	var last client.HostView
+	var last apiv1.HostView
 	defer func() {
 		if t.Failed() {
 			t.Logf("%s: %+v", name, last.Observed)
 		}
 	}()
 	await(t, fmt.Sprintf("%s is %s", name, state), func() bool {
-		h, err := client.Get[client.HostView](t.Context(), c, path, nil)
+		h, err := client.Get[apiv1.HostView](t.Context(), c, path, nil)
 		if err == nil {
 			last = h
 		}
@@ -45,7 +46,7 @@ func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok
 func isActive(o fleet.HostObserved) bool { return o.Status == fleet.StatusActive }
 
 // record returns the host's required DNS record with the given purpose.
-func record(t *testing.T, h client.HostView, purpose string) fleet.Record {
+func record(t *testing.T, h apiv1.HostView, purpose string) fleet.Record {
 	t.Helper()
 	for _, r := range h.Records {
 		if r.Purpose == purpose {
@@ -102,7 +103,7 @@ func (f *devFleet) checkAudit(t *testing.T, name fleet.HostName) {
 	t.Helper()
 	var entries []fleet.AuditEntry
 	for next := "0"; next != ""; {
-		p, err := client.Get[client.Page[fleet.AuditEntry]](t.Context(), f.operator(t), "/v1/audit", map[string][]string{"cursor": {next}, "limit": {"100"}})
+		p, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), f.operator(t), "/v1/audit", map[string][]string{"cursor": {next}, "limit": {"100"}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -188,7 +189,7 @@ func TestHost_WrongDNSRecords(t *testing.T) {
 	f.setDNS(t, traffic.Name, "A")
 	f.setDNS(t, traffic.Name, traffic.Type, traffic.Value)
 	f.setDNS(t, cert.Name, cert.Type, cert.Value)
-	if _, err := client.Post[client.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name)+"/check"), nil); err != nil {
+	if _, err := client.Post[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name)+"/check"), nil); err != nil {
 		t.Error(err)
 	}
 	if o = f.awaitHost(t, name, "active", isActive); o.Challenge != fleet.ChallengeDNS01 || o.Ownership.Action+o.Routing.Action != "" {

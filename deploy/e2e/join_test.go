@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -287,7 +288,7 @@ func (c cluster) join(token string, sent time.Time) error {
 	first, err := client.New(client.Options{Addrs: []string{c.at(8440)}, TLS: mtls.PinnedTLS(pin(token))})
 	c.noError(err)
 	ip := testenv.LoopbackIP()
-	return first.Do(c.t.Context(), http.MethodPost, "/v1/cluster/join", nil, client.MemberJoin{
+	return first.Do(c.t.Context(), http.MethodPost, "/v1/cluster/join", nil, apiv1.MemberJoin{
 		Token: token, CSR: csrs[0], APICSR: csrs[1], Sent: sent,
 		Member: fleet.Member{ID: "m9", Raft: ip + ":8441", API: ip + ":8440", NATS: ip + ":8442", NATSRoute: ip + ":8443", DNS: ip + ":8053", Format: command.Format},
 	}, nil)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -19,17 +20,17 @@ import (
 const chapterRotate = "Rotate keys and tokens"
 
 // kekStatus returns the cluster's KEK status, or the zero value if the API is unavailable.
-func (m *member) kekStatus() client.KEKStatus {
-	s, err := client.Get[client.KEKStatus](m.t.Context(), m.client(), "/v1/cluster/kek", nil)
+func (m *member) kekStatus() apiv1.KEKStatus {
+	s, err := client.Get[apiv1.KEKStatus](m.t.Context(), m.client(), "/v1/cluster/kek", nil)
 	if err != nil {
-		return client.KEKStatus{}
+		return apiv1.KEKStatus{}
 	}
 	return s
 }
 
 // allHaveKEKs reports whether there are n members and each has exactly the named keys.
-func allHaveKEKs(s client.KEKStatus, n int, names ...string) bool {
-	return len(s.Members) == n && !slices.ContainsFunc(s.Members, func(m client.KEKMember) bool { return !slices.Equal(m.Keys, names) })
+func allHaveKEKs(s apiv1.KEKStatus, n int, names ...string) bool {
+	return len(s.Members) == n && !slices.ContainsFunc(s.Members, func(m apiv1.KEKMember) bool { return !slices.Equal(m.Keys, names) })
 }
 
 // kekNames parses the output of controlplane kek and returns the key names, oldest first.
@@ -70,7 +71,7 @@ func (l *runbookEnv) rotateKEK() {
 		m.stop()
 		m.launch()
 		await(l.t, m.id+" has loaded both", func() bool {
-			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k client.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
+			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
 			return i >= 0
 		})
 	}
@@ -113,7 +114,7 @@ func (d *loadedFleet) kekFile(member string) string {
 	return filepath.Join(d.dir, "config", member+".kek")
 }
 
-func (d *loadedFleet) kekStatus() (s client.KEKStatus) {
+func (d *loadedFleet) kekStatus() (s apiv1.KEKStatus) {
 	d.t.Helper()
 	// empty while there is no leader
 	_ = json.Unmarshal([]byte(run(d.t, "fleetctl", d.env(), "cluster", "kek", "show", "-o", "json").stdout), &s)
@@ -150,7 +151,7 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 		d.do("kill", m)
 		d.do("start", m)
 		await(t, m+" has both keys", func() bool {
-			return slices.ContainsFunc(d.kekStatus().Members, func(k client.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
+			return slices.ContainsFunc(d.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
 		})
 	}
 	d.awaitKEKs(both...)
@@ -350,7 +351,7 @@ func TestKEK_FileMissing(t *testing.T) {
 	name := kekNames(run(t, "controlplane", nil, "kek", "list", "--file", m1.kek).stdout)
 	has := func(keys ...string) func() bool {
 		return func() bool {
-			i := slices.IndexFunc(m1.kekStatus().Members, func(k client.KEKMember) bool { return k.Member == "m2" && slices.Equal(k.Keys, keys) })
+			i := slices.IndexFunc(m1.kekStatus().Members, func(k apiv1.KEKMember) bool { return k.Member == "m2" && slices.Equal(k.Keys, keys) })
 			return i >= 0
 		}
 	}

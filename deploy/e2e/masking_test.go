@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/mask/masktest"
@@ -34,7 +35,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		{Kind: fleet.RuleRegex, Pattern: `(?s).*` + masktest.Marker + `.*`, AttackType: fleet.AttackCustom},
 		{Kind: fleet.RuleRegex, Pattern: `(?s)^/shop.*`, Point: fleet.Point{{"uri"}}, AttackType: fleet.AttackCustom},
 	} {
-		if _, err := client.Post[fleet.Rule](t.Context(), s.tenant(t), tenantPath(s.Tenant, "rules"), client.RuleCreate{Spec: spec}); err != nil {
+		if _, err := client.Post[fleet.Rule](t.Context(), s.tenant(t), tenantPath(s.Tenant, "rules"), apiv1.RuleCreate{Spec: spec}); err != nil {
 			t.Fatal(err)
 		}
 	}

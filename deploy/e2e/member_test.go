@@ -17,6 +17,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -162,7 +163,7 @@ func (m *member) start() {
 		if !m.running() {
 			m.t.Fatalf("member %s exited: %s", m.id, m.log)
 		}
-		s, err := client.Get[client.ClusterStatus](m.t.Context(), m.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](m.t.Context(), m.client(), "/v1/cluster", nil)
 		return err == nil && string(s.Leader) == m.id
 	})
 }
@@ -263,7 +264,7 @@ func (m *member) specState() string {
 	for _, n := range list[fleet.Node](m, c, "/v1/nodes") {
 		add("node %s %+v %+v", n.ID, n.Spec, n.Identity)
 	}
-	s, err := client.Get[client.ClusterStatus](m.t.Context(), c, "/v1/cluster", nil)
+	s, err := client.Get[apiv1.ClusterStatus](m.t.Context(), c, "/v1/cluster", nil)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -138,11 +139,11 @@ func (v *requestFlow) saw(vs []edgeClient, commonName string) bool {
 // ejections returns the reason for which each node has ejected an origin, according to fleetctl.
 func (f *devFleet) ejections(t *testing.T, host, origin string) map[string]string {
 	t.Helper()
-	var v client.OriginViews
+	var v apiv1.OriginViews
 	if err := json.Unmarshal([]byte(f.must(t, "origin", "health", host, "-o", "json")), &v); err != nil {
 		t.Fatal(err)
 	}
-	i := slices.IndexFunc(v.Origins, func(o client.OriginView) bool { return o.URL == origin })
+	i := slices.IndexFunc(v.Origins, func(o apiv1.OriginView) bool { return o.URL == origin })
 	if i < 0 {
 		t.Fatalf("no origin %s: %+v", origin, v)
 	}
@@ -180,7 +181,7 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	for _, o := range origins {
 		f.must(t, "origin", "add", host, o.url(), "--server-name", originName, "--ca", ca)
 	}
-	h, err := client.Get[client.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+host), nil)
+	h, err := client.Get[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+host), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

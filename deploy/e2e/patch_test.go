@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/edgenode/patch/patchtest"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -154,7 +155,7 @@ func (p patchCluster) awaitRollout(state fleet.NodeRolloutState) fleet.NodeRollo
 		if down > 1 {
 			p.t.Errorf("%d nodes are down at the same time", down)
 		}
-		all, err := client.Get[client.Page[fleet.NodeRollout]](p.t.Context(), p.client(), "/v1/rollouts", nil)
+		all, err := client.Get[apiv1.Page[fleet.NodeRollout]](p.t.Context(), p.client(), "/v1/rollouts", nil)
 		if err != nil || len(all.Items) == 0 {
 			return false
 		}

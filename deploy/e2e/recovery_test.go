@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -125,9 +126,9 @@ func (d *loadedFleet) join(member string) {
 	d.do("start", member)
 }
 
-func (d *loadedFleet) status() client.ClusterStatus {
+func (d *loadedFleet) status() apiv1.ClusterStatus {
 	d.t.Helper()
-	var s client.ClusterStatus
+	var s apiv1.ClusterStatus
 	if err := json.Unmarshal([]byte(d.ctl("cluster", "status", "-o", "json")), &s); err != nil {
 		d.t.Fatal(err)
 	}
@@ -142,13 +143,13 @@ func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the disaster"}
 	tenant := d.tenant(d.t)
 	await(d.t, "a rule is added", func() bool {
-		_, err := client.Post[fleet.Rule](d.t.Context(), tenant, tenantPath(d.Tenant, "rules"), client.RuleCreate{Spec: spec})
+		_, err := client.Post[fleet.Rule](d.t.Context(), tenant, tenantPath(d.Tenant, "rules"), apiv1.RuleCreate{Spec: spec})
 		return err == nil
 	})
-	var last client.RulesetStatus
+	var last apiv1.RulesetStatus
 	await(d.t, "the rule is live on every node", func() bool {
 		var err error
-		last, err = client.Get[client.RulesetStatus](d.t.Context(), tenant, tenantPath(d.Tenant, "ruleset/status"), nil)
+		last, err = client.Get[apiv1.RulesetStatus](d.t.Context(), tenant, tenantPath(d.Tenant, "ruleset/status"), nil)
 		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) && last.Live == last.Nodes && len(last.Waiting) == 0
 	})
 	for _, v := range d.clients {

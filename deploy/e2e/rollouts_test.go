@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -43,7 +44,7 @@ func (d *loadedFleet) setWaves(bakes ...int) {
 // awaitRollout waits until the latest rollout satisfies ok.
 func (d *loadedFleet) awaitRollout(condition string, ok func(fleet.NodeRollout) bool) {
 	d.t.Helper()
-	var last client.Rollout
+	var last apiv1.Rollout
 	defer func() {
 		if d.t.Failed() {
 			d.t.Logf("%+v", last)
@@ -51,11 +52,11 @@ func (d *loadedFleet) awaitRollout(condition string, ok func(fleet.NodeRollout) 
 	}()
 	op := d.operator(d.t)
 	await(d.t, "the rollout "+condition, func() bool {
-		all, err := client.Get[client.Page[fleet.NodeRollout]](d.t.Context(), op, "/v1/rollouts", nil)
+		all, err := client.Get[apiv1.Page[fleet.NodeRollout]](d.t.Context(), op, "/v1/rollouts", nil)
 		if err != nil || len(all.Items) == 0 {
 			return false
 		}
-		last, err = client.Get[client.Rollout](d.t.Context(), op, "/v1/rollouts/"+string(all.Items[0].ID), nil)
+		last, err = client.Get[apiv1.Rollout](d.t.Context(), op, "/v1/rollouts/"+string(all.Items[0].ID), nil)
 		return err == nil && ok(last.NodeRollout)
 	})
 }

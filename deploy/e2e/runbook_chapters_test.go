@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/discovery/consultest"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -65,7 +66,7 @@ func (l *runbookEnv) member(id string) *member {
 func (l *runbookEnv) awaitVoters(n int) {
 	l.t.Helper()
 	await(l.t, "the members vote", func() bool {
-		s, err := client.Get[client.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -79,7 +80,7 @@ func (l *runbookEnv) awaitVoters(n int) {
 func awaitLeader(t *testing.T, m *member) {
 	t.Helper()
 	await(t, m.id+" leads", func() bool {
-		s, err := client.Get[client.ClusterStatus](t.Context(), m.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](t.Context(), m.client(), "/v1/cluster", nil)
 		return err == nil && string(s.Leader) == m.id
 	})
 }

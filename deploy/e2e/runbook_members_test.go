@@ -4,6 +4,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
@@ -21,7 +22,7 @@ func (l *runbookEnv) members() {
 	r.mustRun("fleetctl cluster transfer-leader")
 	r.mustRun("fleetctl cluster transfer-leader --to m2")
 	await(l.t, "m2 leads", func() bool {
-		s, err := client.Get[client.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
+		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		return err == nil && s.Leader == "m2"
 	})
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -87,15 +88,15 @@ func (u *upgradeCluster) await(condition string, ok func() bool) {
 }
 
 // status returns one member's view of the cluster.
-func (u *upgradeCluster) status(m *member, query ...string) client.ClusterStatus {
+func (u *upgradeCluster) status(m *member, query ...string) apiv1.ClusterStatus {
 	u.t.Helper()
 	path := "/v1/cluster"
 	if len(query) > 0 {
 		path += "?" + query[0]
 	}
-	s, err := client.Get[client.ClusterStatus](u.t.Context(), u.client(m.at(8440)), path, nil)
+	s, err := client.Get[apiv1.ClusterStatus](u.t.Context(), u.client(m.at(8440)), path, nil)
 	if err != nil {
-		return client.ClusterStatus{} // still starting
+		return apiv1.ClusterStatus{} // still starting
 	}
 	return s
 }
@@ -129,7 +130,7 @@ func (u *upgradeCluster) upgrade(m *member) {
 		}
 		for _, other := range u.members {
 			s := u.status(other)
-			if i := slices.IndexFunc(s.Members, func(x client.MemberStatus) bool { return string(x.ID) == m.id }); i < 0 || s.Members[i].Format != 2 {
+			if i := slices.IndexFunc(s.Members, func(x apiv1.MemberStatus) bool { return string(x.ID) == m.id }); i < 0 || s.Members[i].Format != 2 {
 				return false
 			}
 		}
@@ -149,7 +150,7 @@ func (u *upgradeCluster) startLoad() (stop func() []fleet.TenantID) {
 		done.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				id := fleet.TenantID(fmt.Sprintf("load-%d-%d", w, i))
-				if _, err := client.Post[fleet.Tenant](context.WithoutCancel(ctx), cl, "/v1/tenants", client.TenantCreate{ID: id}); err == nil {
+				if _, err := client.Post[fleet.Tenant](context.WithoutCancel(ctx), cl, "/v1/tenants", apiv1.TenantCreate{ID: id}); err == nil {
 					mu.Lock()
 					acknowledged = append(acknowledged, id)
 					mu.Unlock()
@@ -173,7 +174,7 @@ func (u *upgradeCluster) createTwice(id fleet.TenantID) error {
 	u.t.Helper()
 	var err error
 	for range 2 {
-		_, err = u.client().Raw(u.t.Context(), http.MethodPost, "/v1/tenants", nil, client.TenantCreate{ID: id}, client.Key("key-of-"+string(id)))
+		_, err = u.client().Raw(u.t.Context(), http.MethodPost, "/v1/tenants", nil, apiv1.TenantCreate{ID: id}, client.Key("key-of-"+string(id)))
 	}
 	return err
 }

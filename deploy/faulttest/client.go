@@ -18,7 +18,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -219,7 +219,7 @@ func (w *worker) read(ctx context.Context) {
 func (w *worker) create(ctx context.Context) {
 	o, v := w.pickObject(), w.nextValue()
 	w.do(ctx, input{verb: create, object: o, value: v}, request{method: http.MethodPost, path: "/v1/tenants"},
-		client.TenantCreate{ID: fleet.TenantID(o), Name: v}, map[int]outcome{201: done, 409: conflict})
+		apiv1.TenantCreate{ID: fleet.TenantID(o), Name: v}, map[int]outcome{201: done, 409: conflict})
 }
 
 func (w *worker) swap(ctx context.Context) {
@@ -231,13 +231,13 @@ func (w *worker) swap(ctx context.Context) {
 	}
 	v := w.nextValue()
 	w.do(ctx, input{verb: swap, object: o, value: v, expect: t.Spec.Name},
-		request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: strconv.Quote(strconv.FormatUint(t.Revision, 10))}, client.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
+		request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: strconv.Quote(strconv.FormatUint(t.Revision, 10))}, apiv1.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
 }
 
 func (w *worker) write(ctx context.Context) {
 	o, v := w.pickObject(), w.nextValue()
 	w.do(ctx, input{verb: write, object: o, value: v}, request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: "*"},
-		client.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
+		apiv1.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
 }
 
 func (w *worker) remove(ctx context.Context) {
@@ -300,11 +300,11 @@ func (w *worker) joinToken(ctx context.Context) (secret string, number int, err 
 	if !rotate {
 		return secret, number, nil
 	}
-	a, err := w.call(ctx, w.rng, w.pickMember(), w.operator, request{method: http.MethodPost, path: "/v1/join-tokens"}, client.JoinTokenCreate{Kind: fleet.JoinNode})
+	a, err := w.call(ctx, w.rng, w.pickMember(), w.operator, request{method: http.MethodPost, path: "/v1/join-tokens"}, apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil || a.status != http.StatusCreated {
 		return secret, number, err
 	}
-	var created client.JoinTokenCreated
+	var created apiv1.JoinTokenCreated
 	if err := json.Unmarshal(a.body, &created); err != nil {
 		return "", 0, err
 	}

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -33,7 +33,7 @@ func (p *Processes) Enroll(ctx context.Context, id fleet.NodeID) (EdgeNode, erro
 	for _, m := range p.members {
 		n.Buses = append(n.Buses, "tls://"+net.JoinHostPort(m.listenIP, portNATS))
 	}
-	var created client.JoinTokenCreated
+	var created apiv1.JoinTokenCreated
 	key, err := mtls.NewKey()
 	if err != nil {
 		return n, err
@@ -47,8 +47,8 @@ func (p *Processes) Enroll(ctx context.Context, id fleet.NodeID) (EdgeNode, erro
 		return n, err
 	}
 	if err := errors.Join(
-		p.create(ctx, "/v1/tenants", client.TenantCreate{ID: n.Tenant, Name: string(n.Tenant)}, nil),
-		p.create(ctx, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}, &created),
+		p.create(ctx, "/v1/tenants", apiv1.TenantCreate{ID: n.Tenant, Name: string(n.Tenant)}, nil),
+		p.create(ctx, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}, &created),
 	); err != nil {
 		return n, err
 	}
@@ -108,7 +108,7 @@ func (p *Processes) countEvents(ctx context.Context, id fleet.MemberID, tenant f
 		if err == nil && a.status != http.StatusOK {
 			err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
 		}
-		var page client.Page[fleet.Event]
+		var page apiv1.Page[fleet.Event]
 		if err == nil {
 			err = json.Unmarshal(a.body, &page)
 		}

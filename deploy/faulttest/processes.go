@@ -22,7 +22,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
@@ -391,7 +391,7 @@ func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q
 }
 
 // status returns one member's view of the cluster, including its state hash.
-func (p *Processes) status(ctx context.Context, id fleet.MemberID) (s client.ClusterStatus, err error) {
+func (p *Processes) status(ctx context.Context, id fleet.MemberID) (s apiv1.ClusterStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	a, err := p.call(ctx, nil, id, p.operator, request{method: http.MethodGet, path: "/v1/cluster?hash=true"}, nil)

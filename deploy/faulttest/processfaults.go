@@ -18,7 +18,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -392,11 +392,11 @@ func (p *Processes) removeMember(ctx context.Context, id fleet.MemberID) error {
 
 // joinArgs creates a join token and returns the arguments for controlplane join.
 func (p *Processes) joinArgs(ctx context.Context, m *realMember) ([]string, error) {
-	a, by, err := p.callAny(ctx, m.id, request{method: http.MethodPost, path: "/v1/join-tokens"}, client.JoinTokenCreate{Kind: fleet.JoinMember})
+	a, by, err := p.callAny(ctx, m.id, request{method: http.MethodPost, path: "/v1/join-tokens"}, apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err == nil && a.status != http.StatusCreated {
 		err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, by.id, a.status, a.body)
 	}
-	var created client.JoinTokenCreated
+	var created apiv1.JoinTokenCreated
 	if err == nil {
 		err = json.Unmarshal(a.body, &created)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -154,7 +155,7 @@ func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	for _, id := range ids {
 		g.Go(func() error {
 			return retryCall(ctx, func(ctx context.Context) error {
-				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", client.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
+				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", apiv1.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
 				return err
 			})
 		})
@@ -180,13 +181,13 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 		g.Go(func() error {
 			path := "/v1/tenants/" + string(c.Tenant) + "/hosts"
 			if err := retryCall(ctx, func(ctx context.Context) error {
-				_, err := client.Post[client.HostView](ctx, f.Client, path, client.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
+				_, err := client.Post[apiv1.HostView](ctx, f.Client, path, apiv1.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
 				return err
 			}); err != nil {
 				return fmt.Errorf("add %s: %w", c.Host, err)
 			}
 			return retryCall(ctx, func(ctx context.Context) error {
-				h, err := client.Get[client.HostView](ctx, f.Client, path+"/"+string(c.Host), nil)
+				h, err := client.Get[apiv1.HostView](ctx, f.Client, path+"/"+string(c.Host), nil)
 				c.Records = h.Records
 				return err
 			})

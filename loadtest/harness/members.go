@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
@@ -228,7 +229,7 @@ func (c *Members) Join(ctx context.Context, name string) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
+	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}
@@ -288,12 +289,12 @@ func (c *Members) WaitVoters(ctx context.Context, n int) error {
 }
 
 // Status returns the cluster status from the first reachable member.
-func (c *Members) Status(ctx context.Context) (client.ClusterStatus, error) {
+func (c *Members) Status(ctx context.Context) (apiv1.ClusterStatus, error) {
 	cl, err := c.Client()
 	if err != nil {
-		return client.ClusterStatus{}, err
+		return apiv1.ClusterStatus{}, err
 	}
-	return client.Get[client.ClusterStatus](ctx, cl, "/v1/cluster", nil)
+	return client.Get[apiv1.ClusterStatus](ctx, cl, "/v1/cluster", nil)
 }
 
 // WaitCaughtUp waits until all members are voters and have applied the leader's current index.
@@ -324,16 +325,16 @@ func (c *Members) WaitCaughtUp(ctx context.Context) error {
 }
 
 // status returns the cluster status as seen by m.
-func (m *Member) status(ctx context.Context) (client.ClusterStatus, error) {
+func (m *Member) status(ctx context.Context) (apiv1.ClusterStatus, error) {
 	ca, err := os.ReadFile(m.cluster.CA)
 	if err != nil {
-		return client.ClusterStatus{}, fmt.Errorf("read API CA certificate: %w", err)
+		return apiv1.ClusterStatus{}, fmt.Errorf("read API CA certificate: %w", err)
 	}
 	cl, err := client.New(client.Options{Addrs: []string{m.API()}, Token: m.cluster.Token, CACert: ca})
 	if err != nil {
-		return client.ClusterStatus{}, err
+		return apiv1.ClusterStatus{}, err
 	}
-	return client.Get[client.ClusterStatus](ctx, cl, "/v1/cluster", nil)
+	return client.Get[apiv1.ClusterStatus](ctx, cl, "/v1/cluster", nil)
 }
 
 // Leader waits for a leader and returns it.

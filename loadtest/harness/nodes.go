@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
@@ -221,7 +222,7 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
+	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -48,18 +49,18 @@ func (r *Releases) SetPolicy(ctx context.Context, p fleet.RolloutPolicy) error {
 // Roll rolls out a release to all nodes and returns the rollout once it has finished, successfully or not. If observe
 // is not nil, it receives the rollout several times per second. The rollout is read from the members in via, or from
 // any member.
-func (r *Releases) Roll(ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member) (client.Rollout, error) {
-	var current client.Rollout
+func (r *Releases) Roll(ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member) (apiv1.Rollout, error) {
+	var current apiv1.Rollout
 	cl, err := r.members.Client(via...)
 	if err != nil {
 		return current, err
 	}
-	started, err := client.Post[fleet.NodeRollout](ctx, cl, "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
+	started, err := client.Post[fleet.NodeRollout](ctx, cl, "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
 	if err != nil {
 		return current, fmt.Errorf("start rollout of %s: %w", version, err)
 	}
 	return current, Until(ctx, timeout, 20*time.Millisecond, func(ctx context.Context) error {
-		if current, err = client.Get[client.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
+		if current, err = client.Get[apiv1.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
 			return err
 		}
 		// The response grows with the group, so slow down to keep polling from becoming the load.

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/session"
@@ -90,7 +91,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
+	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}

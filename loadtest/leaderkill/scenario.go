@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
@@ -231,7 +231,7 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 			triggered, failed = true, errors.Join(failed, p.trigger(ctx, t, r))
 		case t.name == paused && r.State == fleet.NodeRolloutPaused:
 			// retried on every poll until there is a leader
-			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"})
+			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "resume"})
 		}
 	}, f.Members.Others(leader)...)
 	end = time.Now()
@@ -259,9 +259,9 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 func (p *run) trigger(ctx context.Context, t transition, r fleet.NodeRollout) error {
 	switch t.name {
 	case paused:
-		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"})
+		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "pause"})
 	case frozen:
-		return p.post(ctx, "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
+		return p.post(ctx, "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
@@ -53,8 +54,8 @@ func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
 func (t *testbed) subscribe(ctx context.Context, tenant fleet.TenantID, webhook *httptest.Server) error {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: webhook.Certificate().Raw})
 	spec := fleet.IntegrationSpec{CA: string(ca), Types: []fleet.AttackType{fleet.AttackUninspected}}
-	create := client.IntegrationCreate{ID: "notices", URL: webhook.URL, Spec: &spec}
-	if _, err := client.Post[client.IntegrationCreated](ctx, t.Client, "/v1/tenants/"+string(tenant)+"/integrations", create); err != nil {
+	create := apiv1.IntegrationCreate{ID: "notices", URL: webhook.URL, Spec: &spec}
+	if _, err := client.Post[apiv1.IntegrationCreated](ctx, t.Client, "/v1/tenants/"+string(tenant)+"/integrations", create); err != nil {
 		return fmt.Errorf("create webhook: %w", err)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
@@ -170,7 +171,7 @@ func addRates(rep *report.Report, name string, t *traffic) {
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
 func (t *testbed) awaitCounts(ctx context.Context, c harness.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
 	for start := time.Now(); ; harness.Pause(ctx, 200*time.Millisecond) {
-		host, err := client.Get[client.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
+		host, err := client.Get[apiv1.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
 		if err != nil {
 			return counts, fmt.Errorf("read host %s: %w", c.Host, err)
 		}

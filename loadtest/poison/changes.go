@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
@@ -227,11 +228,11 @@ func (c *changes) tenantStatus(t fleet.TenantID) func(ctx context.Context) (chan
 
 // rolloutStatus reports the status of the latest rollout.
 func (c *changes) rolloutStatus(ctx context.Context) (s changeStatus, err error) {
-	all, err := client.Get[client.Page[fleet.NodeRollout]](ctx, c.fleet.Client, "/v1/rollouts", nil)
+	all, err := client.Get[apiv1.Page[fleet.NodeRollout]](ctx, c.fleet.Client, "/v1/rollouts", nil)
 	if err != nil || len(all.Items) == 0 {
 		return s, err
 	}
-	r, err := client.Get[client.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
+	r, err := client.Get[apiv1.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
 	for _, t := range r.NodeUpdates {
 		if t.LeaseCount > 0 {
 			s.nodes = append(s.nodes, t.Node)

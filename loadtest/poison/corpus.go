@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -101,13 +101,13 @@ func (c *changes) corpus() ([]change, error) {
 	rules := "/v1/tenants/" + string(customer) + "/rules"
 	host := "/v1/tenants/" + string(customer) + "/hosts/" + string(customerHost)
 	expires := time.Now().Add(time.Hour)
-	level := func(n int) client.HostUpdate {
-		return client.HostUpdate{Sensitivity: &fleet.Sensitivity{ParanoiaLevel: n}}
+	level := func(n int) apiv1.HostUpdate {
+		return apiv1.HostUpdate{Sensitivity: &fleet.Sensitivity{ParanoiaLevel: n}}
 	}
 	everything := fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: []fleet.RuleCondition{{Type: fleet.MatchRegex, Point: "uri", Value: "^/"}}}
-	many := client.RuleImport{Rules: make([]client.RuleEntry, fleet.MaxRulesPerTenant+1)}
+	many := apiv1.RuleImport{Rules: make([]apiv1.RuleEntry, fleet.MaxRulesPerTenant+1)}
 	for i := range many.Rules {
-		many.Rules[i] = client.RuleEntry{ID: fleet.RuleID(fmt.Sprint("r", i)), RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi}}
+		many.Rules[i] = apiv1.RuleEntry{ID: fleet.RuleID(fmt.Sprint("r", i)), RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi}}
 	}
 	const api = "the API"
 	seeded := func(part string) acceptedChange {
@@ -121,21 +121,21 @@ func (c *changes) corpus() ([]change, error) {
 			{api, c.post("/v1/tenants/"+nullFields+"/rules", json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`))}, c.check(nullFields, content),
 		}, accepted: []acceptedChange{seeded(nullFields), c.release("2.1.0", content[nullFields])}},
 		{part: fieldCount, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+fieldCount+"/rules", client.RuleCreate{Spec: invalidRules()[fieldCount][1]})}, c.check(fieldCount, content),
+			{api, c.post("/v1/tenants/"+fieldCount+"/rules", apiv1.RuleCreate{Spec: invalidRules()[fieldCount][1]})}, c.check(fieldCount, content),
 		}, accepted: []acceptedChange{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
 		{part: killSwitchType, rejected: []attempt{
-			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires})},
-			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
+			{api, c.post("/v1/killswitches", apiv1.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires})},
+			{api, c.post("/v1/killswitches", apiv1.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, accepted: []acceptedChange{{
 			name: "a kill switch that bypassed validation", status: c.rolloutStatus,
-			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", client.RolloutAction{Action: "retry"}),
+			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", apiv1.RolloutAction{Action: "retry"}),
 		}}},
 		{part: panickingConfig, accepted: []acceptedChange{{
 			name: "a valid paranoia level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), status: c.tenantStatus(customer),
 			fix: c.fixTenant(customer, c.call(http.MethodPatch, host, level(0))),
 		}}},
-		{part: blockingRule, rejected: []attempt{{api, c.post(rules, client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}}, accepted: []acceptedChange{{
-			name: "a valid rule", do: c.post(rules, client.RuleCreate{ID: "everything", Spec: everything}), status: c.tenantStatus(customer),
+		{part: blockingRule, rejected: []attempt{{api, c.post(rules, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}}, accepted: []acceptedChange{{
+			name: "a valid rule", do: c.post(rules, apiv1.RuleCreate{ID: "everything", Spec: everything}), status: c.tenantStatus(customer),
 			fix: c.fixTenant(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
 		}}},
 		{part: blockingRelease, allTenants: true, rejected: []attempt{c.check(blockingRelease, content)}, accepted: []acceptedChange{c.release("2.3.0", content[blockingRelease])}},
@@ -191,7 +191,7 @@ func (c *changes) release(version string, content []byte) acceptedChange {
 		if err := c.publish(version, content)(ctx); err != nil {
 			return err
 		}
-		return c.post("/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})(ctx)
+		return c.post("/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})(ctx)
 	}}
 }
 

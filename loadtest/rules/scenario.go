@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/edgenode/session"
@@ -113,7 +114,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, configure
 	if err != nil {
 		return nil, err
 	}
-	if _, err := client.Post[fleet.Tenant](ctx, cl, "/v1/tenants", client.TenantCreate{ID: tenant, Name: "load", Form: fleet.SecurityEdge}); err != nil {
+	if _, err := client.Post[fleet.Tenant](ctx, cl, "/v1/tenants", apiv1.TenantCreate{ID: tenant, Name: "load", Form: fleet.SecurityEdge}); err != nil {
 		return nil, err
 	}
 	r.env.Logf("%s: enrolling %d nodes", name, n)
@@ -198,12 +199,12 @@ func (c Change) Run(ctx context.Context, w io.Writer) error {
 // changeRule adds a rule and returns the delay until each of n nodes acknowledged it.
 func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays harness.Samples, err error) {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: fmt.Sprintf("needle%d", i), AttackType: fleet.AttackSQLi}
-	if _, err := client.Post[fleet.Rule](ctx, cl, "/v1/tenants/"+string(tenant)+"/rules", client.RuleCreate{Spec: spec}); err != nil {
+	if _, err := client.Post[fleet.Rule](ctx, cl, "/v1/tenants/"+string(tenant)+"/rules", apiv1.RuleCreate{Spec: spec}); err != nil {
 		return nil, err
 	}
 	committed := time.Now()
 	return delays, harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
-		s, err := client.Get[client.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"summary": {"true"}})
+		s, err := client.Get[apiv1.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"summary": {"true"}})
 		if err != nil {
 			return err
 		}

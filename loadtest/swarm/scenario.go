@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -116,7 +116,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := r.Release(ctx, version, releaser.None); err != nil {
 		return err
 	}
-	if err := post(ctx, m, "/v1/tenants", client.TenantCreate{ID: tenant}); err != nil {
+	if err := post(ctx, m, "/v1/tenants", apiv1.TenantCreate{ID: tenant}); err != nil {
 		return err
 	}
 	e.Logf("enrolling %d nodes", n)
@@ -268,7 +268,7 @@ func post(ctx context.Context, m *harness.Members, path string, in any) error {
 // broadcast measures the delivery of one change to all nodes at once.
 func broadcast(ctx context.Context, m *harness.Members, rep *report.Report, supervisors []*supervisor) error {
 	start := time.Now()
-	if err := post(ctx, m, "/v1/tenants/"+tenant+"/rules", client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
+	if err := post(ctx, m, "/v1/tenants/"+tenant+"/rules", apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
 		return err
 	}
 	var delays harness.Samples

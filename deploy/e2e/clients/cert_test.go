@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
@@ -70,7 +70,7 @@ func TestCertUpload_OpenSSL(t *testing.T) {
 			t.Error(err)
 			continue
 		}
-		var stored client.CertificateView
+		var stored apiv1.CertificateView
 		must(t, json.Unmarshal([]byte(out), &stored))
 		if want := string(sh.read("leaf.pem")) + string(sh.read("ca.pem")); stored.Chain != want {
 			t.Errorf("%s: got chain\n%swant\n%s", flags, stored.Chain, want)

@@ -25,7 +25,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -193,7 +193,7 @@ func (e *edge) addHost(t *testing.T, origin string, flags ...string) string {
 	t.Helper()
 	name := fmt.Sprintf("app%d.%s", e.hosts.Add(1), e.Host)
 	sh := e.tenantShell(t)
-	var host client.HostView
+	var host apiv1.HostView
 	must(t, json.Unmarshal([]byte(sh.run(fleetctl(), append([]string{"host", "add", name, "--origin", origin, "-o", "json"}, flags...)...)), &host))
 	dns := devfleet.Control{Dir: filepath.Join(workDir, "fleet")}
 	for _, r := range host.Records {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -23,7 +24,7 @@ func (a *app) roleList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r client.Role) []any {
+			return printList(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r apiv1.Role) []any {
 				return []any{r.Name, yesNo(r.Builtin), joinCompact(r.Permissions), r.Comment}
 			})
 		},
@@ -40,11 +41,11 @@ func (a *app) roleShow() *cobra.Command {
 				return err
 			}
 			var raw []byte
-			var page client.Page[client.Role]
+			var page apiv1.Page[apiv1.Role]
 			if err := s.read(cmd.Context(), path, nil, &raw, &page); err != nil {
 				return err
 			}
-			i := slices.IndexFunc(page.Items, func(r client.Role) bool { return string(r.Name) == args[0] })
+			i := slices.IndexFunc(page.Items, func(r apiv1.Role) bool { return string(r.Name) == args[0] })
 			if i < 0 {
 				return fleet.NewError(fleet.ErrNotFound, "role", "role %s not found: see 'fleetctl role list'", args[0])
 			}
@@ -66,7 +67,7 @@ func (a *app) roleCreate() *cobra.Command {
 		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"),
 		Example: "  fleetctl role create responder --permission events:read --permission rules:write",
 	}
-	var in client.RoleCreate
+	var in apiv1.RoleCreate
 	permissions := permissionsFlag(cmd, "permission", "permission to grant; repeatable")
 	cmd.Flags().StringVar(&in.Comment, "comment", "", "description of the role")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -82,7 +83,7 @@ func (a *app) roleCreate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(r client.Role) error { return a.printLine("role %s created", r.Name) })
+		return printResponse(a, raw, func(r apiv1.Role) error { return a.printLine("role %s created", r.Name) })
 	}
 	return cmd
 }
@@ -147,7 +148,7 @@ func (a *app) accessSet() *cobra.Command {
 	twoPerson := cmd.Flags().Bool("two-person-approval", false, "require a second user's approval for high-risk actions; set to false to disable")
 	days := cmd.Flags().Int("max-token-days", 0, "maximum lifetime of a personal token, in days")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		var in client.AccessUpdate
+		var in apiv1.AccessUpdate
 		if cmd.Flags().Changed("two-person-approval") {
 			in.TwoPersonApproval = twoPerson
 		}

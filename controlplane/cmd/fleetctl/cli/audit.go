@@ -19,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/audit"
@@ -113,7 +114,7 @@ const followInterval = time.Second
 // auditFollow streams the entries that follow sequence number after. If after is 0, it starts at the end of the log.
 func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint64) error {
 	if after == 0 {
-		page, err := client.Get[client.Page[fleet.AuditEntry]](ctx, s.Client, l.path, url.Values{"newest": {"true"}, "limit": {"1"}})
+		page, err := client.Get[apiv1.Page[fleet.AuditEntry]](ctx, s.Client, l.path, url.Values{"newest": {"true"}, "limit": {"1"}})
 		if err != nil {
 			return err
 		}
@@ -167,7 +168,7 @@ func (a *app) auditKey() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			k, err := client.Get[client.AuditKey](cmd.Context(), s.Client, apiPath("audit", "key"), nil)
+			k, err := client.Get[apiv1.AuditKey](cmd.Context(), s.Client, apiPath("audit", "key"), nil)
 			switch {
 			case err != nil:
 				return err
@@ -412,13 +413,13 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	newest, err := client.Get[client.Page[fleet.AuditEntry]](ctx, s.Client, apiPath("audit"), url.Values{"newest": {"true"}, "limit": {"1"}})
+	newest, err := client.Get[apiv1.Page[fleet.AuditEntry]](ctx, s.Client, apiPath("audit"), url.Values{"newest": {"true"}, "limit": {"1"}})
 	if err != nil || len(newest.Items) == 0 {
 		return errors.Join(err, a.printLine("no audit entries"))
 	}
-	status, err := client.Get[client.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
+	status, err := client.Get[apiv1.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
 	if errors.Is(err, fleet.ErrDenied) {
-		status = client.ClusterStatus{Members: []client.MemberStatus{{}}} // tenants cannot list members
+		status = apiv1.ClusterStatus{Members: []apiv1.MemberStatus{{}}} // tenants cannot list members
 	} else if err != nil {
 		return err
 	}

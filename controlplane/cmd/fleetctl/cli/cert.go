@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -41,7 +41,7 @@ func (a *app) certList() *cobra.Command {
 		}
 		l := listing{path: "/v1/certs", query: q, cursor: "cursor"}
 		header := []string{"HOST", "EXPIRES", "SOURCE", "KEY", "GENERATION", "SERVED", "RENEWAL", "BLOCKED"}
-		return printList(cmd.Context(), a, s, l, header, func(c client.CertificateView) []any {
+		return printList(cmd.Context(), a, s, l, header, func(c apiv1.CertificateView) []any {
 			reason, _, _ := strings.Cut(c.Blocked, ":")
 			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason}
 		})
@@ -49,7 +49,7 @@ func (a *app) certList() *cobra.Command {
 	return cmd
 }
 
-func servedText(c client.CertificateView) string { return fmt.Sprintf("%d/%d", c.Served, c.Edges) }
+func servedText(c apiv1.CertificateView) string { return fmt.Sprintf("%d/%d", c.Served, c.Edges) }
 
 // parseDays parses a duration, additionally accepting whole days such as "14d".
 func parseDays(s string) (time.Duration, error) {
@@ -94,7 +94,7 @@ func (a *app) certPath(cmd *cobra.Command, typed string, rest ...string) (*sessi
 	return s, path, err
 }
 
-func (a *app) showCert(c client.CertificateView) error {
+func (a *app) showCert(c apiv1.CertificateView) error {
 	t := newTable(a.Out)
 	t.row("host", c.Host)
 	t.row("tenant", c.Tenant)
@@ -129,7 +129,7 @@ func (a *app) showCert(c client.CertificateView) error {
 }
 
 // renewalText describes when and why a certificate will be renewed.
-func (a *app) renewalText(c client.CertificateView) string {
+func (a *app) renewalText(c apiv1.CertificateView) string {
 	if c.RenewAt.IsZero() {
 		return "not automatic: upload a replacement with 'fleetctl cert upload'"
 	}
@@ -161,7 +161,7 @@ func (a *app) revocationText(r fleet.Revocation) string {
 }
 
 // postCert sends a POST request for a host's certificate.
-func (a *app) postCert(cmd *cobra.Command, typed string, in any, show func(client.CertificateView) error, rest ...string) error {
+func (a *app) postCert(cmd *cobra.Command, typed string, in any, show func(apiv1.CertificateView) error, rest ...string) error {
 	s, path, err := a.certPath(cmd, typed, rest...)
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func (a *app) certRenew() *cobra.Command {
 			"The current certificate is served until the new one is deployed.",
 		Example: "  fleetctl cert renew shop.example.com --reason 'wrong chain'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
+			return a.postCert(cmd, args[0], nil, func(c apiv1.CertificateView) error {
 				return a.printLine("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
 			}, "renew")
 		},
@@ -196,7 +196,7 @@ func (a *app) certRemove() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "removing the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
+		return a.postCert(cmd, args[0], nil, func(c apiv1.CertificateView) error {
 			if c.RemovedAt.IsZero() {
 				return a.printLine("certificate of %s removed; the host now has no certificate", c.Host)
 			}
@@ -220,7 +220,7 @@ func (a *app) certRevoke() *cobra.Command {
 	now := cmd.Flags().Bool("now", false, "revoke immediately instead of waiting for the replacement")
 	completeFlag(cmd, "cause", completeWords(fleet.RevocationReasons...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.CertificateRevoke{Cause: fleet.RevocationReason(strings.ReplaceAll(*cause, "-", "_")), Immediate: *now}
+		in := apiv1.CertificateRevoke{Cause: fleet.RevocationReason(strings.ReplaceAll(*cause, "-", "_")), Immediate: *now}
 		if err := in.Cause.Validate(); err != nil {
 			return err
 		}
@@ -230,7 +230,7 @@ func (a *app) certRevoke() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "revoking the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
+		return a.postCert(cmd, args[0], in, func(c apiv1.CertificateView) error {
 			when := "once its replacement is served"
 			if in.Immediate {
 				when = "now"
@@ -258,7 +258,7 @@ func (a *app) certBudget() *cobra.Command {
 	}
 }
 
-func (a *app) showBudget(b client.CertBudget) error {
+func (a *app) showBudget(b apiv1.CertBudget) error {
 	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "FREE")
 	for _, ca := range b.CAs {
 		name := fleet.CAName(ca.Directory)
@@ -284,7 +284,7 @@ func (a *app) showBudget(b client.CertBudget) error {
 	return a.printLine("%d orders are waiting for a rate limit", b.Waiting)
 }
 
-func budgetLimit(b client.Budget) string {
+func budgetLimit(b apiv1.Budget) string {
 	if b.Limit == 0 {
 		return "none"
 	}

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/term"
 	"software.sslmate.com/src/go-pkcs12"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -57,7 +57,7 @@ func (a *app) certUpload() *cobra.Command {
 			return usagef(cmd, "--cert is required: name the file with the certificate (PEM, DER or PKCS #12)")
 		}
 		password := func(file string) (string, error) { return a.certPassword(cmd, file, *passwordFile) }
-		var in client.CertificateUpload
+		var in apiv1.CertificateUpload
 		for _, file := range *certs {
 			text, err := readAsPEM(file, "cert", password)
 			if err != nil {
@@ -73,7 +73,7 @@ func (a *app) certUpload() *cobra.Command {
 		} else if !strings.Contains(in.Certificate, "PRIVATE KEY-----") {
 			return usagef(cmd, "no private key in %s: name its file with --key", strings.Join(*certs, ", "))
 		}
-		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
+		return a.postCert(cmd, args[0], in, func(c apiv1.CertificateView) error {
 			for _, w := range c.Warnings {
 				if err := a.printLine("warning: %s", sanitize(w)); err != nil {
 					return err

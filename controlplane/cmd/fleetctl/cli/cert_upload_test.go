@@ -15,7 +15,7 @@ import (
 
 	"software.sslmate.com/src/go-pkcs12"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/cmd/fleetctl/cli"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -43,7 +43,7 @@ func newPFX(t *testing.T) (file string, api *fakeAPI) {
 	check(err)
 	file = filepath.Join(t.TempDir(), "shop.pfx")
 	check(errors.Join(os.WriteFile(file, pfx, 0o600), os.WriteFile(file+".cut", pfx[:len(pfx)/2], 0o600)))
-	body, err := json.Marshal(client.CertificateUpload{
+	body, err := json.Marshal(apiv1.CertificateUpload{
 		Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) +
 			string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})),
 	})

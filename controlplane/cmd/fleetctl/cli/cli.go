@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -142,7 +143,7 @@ func (a *app) whoamiCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("whoami"), func(w client.Whoami) error {
+			return get(cmd.Context(), a, s, apiPath("whoami"), func(w apiv1.Whoami) error {
 				t := newTable(a.Out)
 				t.row("token", w.Token.ID)
 				t.row("role", w.Token.Role)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -46,7 +47,7 @@ func (a *app) clusterStatus() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showCluster(c client.ClusterStatus) error {
+func (a *app) showCluster(c apiv1.ClusterStatus) error {
 	leader := string(c.Leader)
 	if leader == "" {
 		leader = "none (writes fail until quorum is restored)"
@@ -75,7 +76,7 @@ func (a *app) showCluster(c client.ClusterStatus) error {
 
 // logEnd formats the index and term of the responding member's last log entry. The term takes precedence when two logs
 // are compared.
-func logEnd(c client.ClusterStatus) string {
+func logEnd(c apiv1.ClusterStatus) string {
 	for _, m := range c.Members {
 		if m.ID == c.Member && m.Health != nil && m.Health.Stats != nil {
 			return fmt.Sprintf("%d (term %d)", c.Index, m.Health.Stats.LastTerm)
@@ -85,7 +86,7 @@ func logEnd(c client.ClusterStatus) string {
 }
 
 // logFormat formats the log format version and the members that prevent an upgrade.
-func logFormat(c client.ClusterStatus) string {
+func logFormat(c apiv1.ClusterStatus) string {
 	if len(c.OlderMembers) == 0 {
 		return strconv.Itoa(c.Format)
 	}
@@ -101,7 +102,7 @@ func (a *app) clusterCheck() *cobra.Command {
 				return err
 			}
 			var raw []byte
-			var checks client.Page[fleet.Check]
+			var checks apiv1.Page[fleet.Check]
 			if err := s.read(cmd.Context(), apiPath("cluster", "checks"), nil, &raw, &checks); err != nil {
 				return err
 			}
@@ -111,8 +112,8 @@ func (a *app) clusterCheck() *cobra.Command {
 }
 
 // showChecks prints the checks and returns a failure exit code if any failed.
-func (a *app) showChecks(raw []byte, checks client.Page[fleet.Check]) error {
-	err := printResponse(a, raw, func(p client.Page[fleet.Check]) error {
+func (a *app) showChecks(raw []byte, checks apiv1.Page[fleet.Check]) error {
+	err := printResponse(a, raw, func(p apiv1.Page[fleet.Check]) error {
 		t := newTable(a.Out, "CHECK", "STATE", "DETAIL")
 		for _, c := range p.Items {
 			t.row(c.Name, c.State, c.Detail)
@@ -133,7 +134,7 @@ func (a *app) clusterJoinToken() *cobra.Command {
 	}
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.createJoinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl, "start the new member with 'controlplane join'")
+		return a.createJoinToken(cmd, apiv1.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl, "start the new member with 'controlplane join'")
 	}
 	return cmd
 }
@@ -143,7 +144,7 @@ func ttlFlag(cmd *cobra.Command) *time.Duration {
 }
 
 // createJoinToken creates a join token. Only the token is written to standard output, so scripts can capture it.
-func (a *app) createJoinToken(cmd *cobra.Command, in client.JoinTokenCreate, ttl time.Duration, next string) error {
+func (a *app) createJoinToken(cmd *cobra.Command, in apiv1.JoinTokenCreate, ttl time.Duration, next string) error {
 	s, err := a.session()
 	if err != nil {
 		return err
@@ -154,7 +155,7 @@ func (a *app) createJoinToken(cmd *cobra.Command, in client.JoinTokenCreate, ttl
 		}
 		in.TTL = ttl.String()
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, apiPath("join-tokens"), in, func(t client.JoinTokenCreated) error {
+	return call(cmd.Context(), a, s, http.MethodPost, apiPath("join-tokens"), in, func(t apiv1.JoinTokenCreated) error {
 		a.notef("the token admits one %s and expires %s: %s", t.Kind, a.age(t.ExpiresAt), next)
 		return a.printLine("%s", t.Secret)
 	})
@@ -190,7 +191,7 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 			"(tens of milliseconds) and do not fail. A leader that shuts down transfers leadership automatically.",
 		Example: "  fleetctl cluster transfer-leader --reason 'kernel upgrade'\n  fleetctl cluster transfer-leader --to m2",
 	}
-	in := client.LeaderTransfer{}
+	in := apiv1.LeaderTransfer{}
 	cmd.Flags().StringVar((*string)(&in.To), "to", "", "voter to transfer leadership to (default: the most up-to-date voter)")
 	completeFlag(cmd, "to", a.completeMembers)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -198,7 +199,7 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t client.LeaderTransferred) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t apiv1.LeaderTransferred) error {
 			if t.From == t.Leader {
 				return a.printLine("member %s is already the leader", t.Leader)
 			}
@@ -219,14 +220,14 @@ func (a *app) clusterMembers() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("cluster", "members"), func(p client.Page[client.MemberStatus]) error {
+			return get(cmd.Context(), a, s, apiPath("cluster", "members"), func(p apiv1.Page[apiv1.MemberStatus]) error {
 				return a.showMembers(p.Items)
 			})
 		},
 	}
 }
 
-func (a *app) showMembers(members []client.MemberStatus) error {
+func (a *app) showMembers(members []apiv1.MemberStatus) error {
 	t := newTable(a.Out, "MEMBER", "REGION", "ROLE", "SUFFRAGE", "HEALTH", "CONTACT", "BEHIND", "TERM", "API", "RAFT", "DNS", "FORMAT", "SOFTWARE")
 	for _, m := range members {
 		role, health, contact, behind, term := "follower", "-", "-", "-", "-"
@@ -285,7 +286,7 @@ func (a *app) clusterAdd() *cobra.Command {
 			return err
 		}
 		var raw []byte
-		var members client.Page[client.MemberStatus]
+		var members apiv1.Page[apiv1.MemberStatus]
 		if err := s.read(cmd.Context(), apiPath("cluster", "members"), nil, &raw, &members); err != nil {
 			return err
 		}
@@ -298,7 +299,7 @@ func (a *app) clusterAdd() *cobra.Command {
 				api = m.API
 			}
 		}
-		if err := a.createJoinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
+		if err := a.createJoinToken(cmd, apiv1.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
 			return err
 		}
 		a.notef("# with %s, an empty data_dir, and a copy of the key-encryption key at kek_file", settings)
@@ -351,7 +352,7 @@ func (a *app) clusterKEKRotate() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showKEK(k client.KEKStatus) error {
+func (a *app) showKEK(k apiv1.KEKStatus) error {
 	rest := "no secrets await re-encryption"
 	if k.Waiting > 0 {
 		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting, strings.Join(k.Needed, ", "))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -170,7 +171,7 @@ func (a *app) snapshotRestore() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		c, err := client.Get[client.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
+		c, err := client.Get[apiv1.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
 		if err != nil {
 			return err
 		}
@@ -209,7 +210,7 @@ func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed
 		"Content-Digest":      "sha-256=:" + base64.StdEncoding.EncodeToString(sum.Sum(nil)) + ":",
 		"Edgefleet-Statement": base64.StdEncoding.EncodeToString(statement),
 	}, f, size, &rec)
-	var pending *client.PendingApprovalError
+	var pending *apiv1.PendingApprovalError
 	if errors.As(err, &pending) {
 		a.notef("after approval, rerun this command with the same file")
 	}
@@ -283,7 +284,7 @@ func (a *app) incarnationStart() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		c, err := client.Get[client.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
+		c, err := client.Get[apiv1.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
 		if err != nil {
 			return err
 		}
@@ -291,7 +292,7 @@ func (a *app) incarnationStart() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "incarnations"), client.IncarnationStart{Statement: signed}, func(r fleet.IncarnationRecord) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "incarnations"), apiv1.IncarnationStart{Statement: signed}, func(r fleet.IncarnationRecord) error {
 			return a.printLine("incarnation %d started; nodes follow at their next poll", r.Number)
 		})
 	}

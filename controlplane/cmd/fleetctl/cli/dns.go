@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -29,7 +29,7 @@ func (a *app) zoneShow() *cobra.Command {
 	}
 }
 
-func (a *app) showZone(z client.Zone) error {
+func (a *app) showZone(z apiv1.Zone) error {
 	t := newTable(a.Out)
 	t.row("zone", z.Zone)
 	t.row("serial", z.Serial)
@@ -83,7 +83,7 @@ func (a *app) showZone(z client.Zone) error {
 	return nil
 }
 
-func (a *app) zonePeer(p client.ZonePeer) string {
+func (a *app) zonePeer(p apiv1.ZonePeer) string {
 	switch {
 	case p.Error != "":
 		return p.Address + ": " + p.Error
@@ -105,7 +105,7 @@ func (a *app) zoneCheck() *cobra.Command {
 				return err
 			}
 			var raw []byte
-			var checks client.Page[fleet.Check]
+			var checks apiv1.Page[fleet.Check]
 			if err := s.read(cmd.Context(), apiPath("dns", "checks"), nil, &raw, &checks); err != nil {
 				return err
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -109,7 +110,7 @@ func (a *app) showDrill(d fleet.Drill) error {
 
 // restoreDrill starts a restore drill on the leader and waits for its result.
 func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet.Drill, error) {
-	d, err := client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), client.DrillCreate{Kind: fleet.DrillRestore})
+	d, err := client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	for err == nil && d.State == fleet.DrillRunning {
 		if !sleep(ctx, 250*time.Millisecond) {
 			return d, fleet.NewError(fleet.ErrTimeout, "timeout", "drill %s did not finish within %s and is still running on the leader: see 'fleetctl drill list'", d.ID, timeout)
@@ -178,7 +179,7 @@ type lossPlan struct {
 }
 
 // victims returns the IDs of the members to kill. Members that have not joined yet are excluded.
-func (t drillTarget) victims(c client.ClusterStatus, kind fleet.DrillKind) ([]string, error) {
+func (t drillTarget) victims(c apiv1.ClusterStatus, kind fleet.DrillKind) ([]string, error) {
 	if kind == fleet.DrillLeaderLoss {
 		if c.Leader == "" {
 			return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "the cluster has no leader: see 'fleetctl cluster status'")
@@ -210,7 +211,7 @@ func (t drillTarget) victims(c client.ClusterStatus, kind fleet.DrillKind) ([]st
 }
 
 // planLoss selects the members to kill. It fails if the reachable survivors would lack quorum, unless t allows that.
-func (a *app) planLoss(ctx context.Context, c client.ClusterStatus, kind fleet.DrillKind, t drillTarget) (*lossPlan, error) {
+func (a *app) planLoss(ctx context.Context, c apiv1.ClusterStatus, kind fleet.DrillKind, t drillTarget) (*lossPlan, error) {
 	ids, err := t.victims(c, kind)
 	if err != nil {
 		return nil, err
@@ -240,7 +241,7 @@ func (a *app) planLoss(ctx context.Context, c client.ClusterStatus, kind fleet.D
 		if isVictim {
 			continue
 		}
-		if _, err := client.Get[client.ClusterStatus](ctx, l.clients[m.ID], apiPath("cluster"), nil); err != nil {
+		if _, err := client.Get[apiv1.ClusterStatus](ctx, l.clients[m.ID], apiPath("cluster"), nil); err != nil {
 			unreachable = append(unreachable, string(m.ID))
 			continue
 		}
@@ -260,7 +261,7 @@ func (a *app) planLoss(ctx context.Context, c client.ClusterStatus, kind fleet.D
 
 // runLossDrill kills members while writing markers, and continues until writes are acknowledged again.
 func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, kind fleet.DrillKind, t drillTarget, yes bool) (fleet.Drill, error) {
-	c, err := client.Get[client.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
+	c, err := client.Get[apiv1.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
 	if err != nil {
 		return fleet.Drill{}, err
 	}
@@ -280,7 +281,7 @@ func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, 
 	if w.survivors, err = client.New(l.options); err != nil {
 		return fleet.Drill{}, err
 	}
-	if w.drill, err = client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), client.DrillCreate{Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum}); err != nil {
+	if w.drill, err = client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), apiv1.DrillCreate{Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum}); err != nil {
 		return fleet.Drill{}, err
 	}
 	if err := w.run(ctx); err != nil {
@@ -338,7 +339,7 @@ func (w *markerWriter) run(ctx context.Context) error {
 // crash kills a member or, with check, only verifies that it would accept the request. A member that dies before it
 // responds counts as killed.
 func (w *markerWriter) crash(ctx context.Context, id string, check bool) error {
-	err := w.clients[fleet.MemberID(id)].Do(ctx, http.MethodPost, apiPath("cluster", "members", id, "crash"), nil, client.MemberCrash{Drill: w.drill.ID, Check: check}, nil, client.NoRetry())
+	err := w.clients[fleet.MemberID(id)].Do(ctx, http.MethodPost, apiPath("cluster", "members", id, "crash"), nil, apiv1.MemberCrash{Drill: w.drill.ID, Check: check}, nil, client.NoRetry())
 	if !check && errors.Is(err, fleet.ErrOutcomeUnknown) {
 		return nil
 	}
@@ -351,7 +352,7 @@ func (w *markerWriter) write(ctx context.Context) error {
 	next.Marker++
 	for ctx.Err() == nil {
 		var got fleet.Drill
-		err := w.survivors.Do(ctx, http.MethodPatch, apiPath("drills", next.ID), nil, client.DrillUpdate{Drill: next}, &got, client.IfMatch(next))
+		err := w.survivors.Do(ctx, http.MethodPatch, apiPath("drills", next.ID), nil, apiv1.DrillUpdate{Drill: next}, &got, client.IfMatch(next))
 		if err == nil {
 			w.recordAck(got)
 			return nil
@@ -399,7 +400,7 @@ func (w *markerWriter) finish(ctx context.Context) (fleet.Drill, error) {
 	back := 0
 	for _, id := range w.ids {
 		for ctx.Err() == nil {
-			if _, err := client.Get[client.ClusterStatus](ctx, w.clients[fleet.MemberID(id)], apiPath("cluster"), nil); err == nil {
+			if _, err := client.Get[apiv1.ClusterStatus](ctx, w.clients[fleet.MemberID(id)], apiPath("cluster"), nil); err == nil {
 				back++
 				break
 			}
@@ -428,7 +429,7 @@ func (w *markerWriter) record(ctx context.Context, d fleet.Drill) (fleet.Drill, 
 	defer cancel()
 	for {
 		out, last := fleet.Drill{}, d
-		err := w.survivors.Do(end, http.MethodPatch, apiPath("drills", d.ID), nil, client.DrillUpdate{Drill: d}, &out, client.IfMatch(d))
+		err := w.survivors.Do(end, http.MethodPatch, apiPath("drills", d.ID), nil, apiv1.DrillUpdate{Drill: d}, &out, client.IfMatch(d))
 		if err == nil {
 			return out, nil
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -44,21 +44,21 @@ func (a *app) finish(ctx context.Context, err error) int {
 	case errors.As(err, &code):
 		return int(code)
 	case errors.As(err, &usage):
-		a.printError(&client.Problem{Title: "usage", Kind: "usage", Detail: usage.Error()})
+		a.printError(&apiv1.Problem{Title: "usage", Kind: "usage", Detail: usage.Error()})
 		return fleet.ExitUsage
 	}
 	kind := fleet.KindOf(err)
-	var p *client.Problem
+	var p *apiv1.Problem
 	if !errors.As(err, &p) {
 		e := fleet.AsError(err)
-		p = &client.Problem{Title: kind.Name, Kind: kind.Name, Field: e.Field, Detail: e.Message}
+		p = &apiv1.Problem{Title: kind.Name, Kind: kind.Name, Field: e.Field, Detail: e.Message}
 	}
 	a.printError(p)
 	return kind.Exit
 }
 
 // printError writes the problem to stderr as one line or as JSON. Write errors are ignored.
-func (a *app) printError(p *client.Problem) {
+func (a *app) printError(p *apiv1.Problem) {
 	if a.flags.output == "json" {
 		b, err := json.Marshal(p)
 		if p.Status == 0 { // a local error has no HTTP status

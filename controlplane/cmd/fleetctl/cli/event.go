@@ -17,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/mask"
@@ -397,7 +398,7 @@ func (a *app) eventMark() *cobra.Command {
 			spec.Comment = "false positive: event " + args[0]
 		}
 		if *dry {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: spec}, a.showRuleImpact)
 		}
 		return a.addRule(cmd, "rule", "", spec)
 	}

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 )
 
 // goodToken is the only token that the fake API accepts.
@@ -123,7 +123,7 @@ func (f *fakeAPI) next(request string) (exchange, bool) {
 
 func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Authorization") != "Bearer "+goodToken {
-		writeProblem(w, client.Problem{Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token", Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token"})
+		writeProblem(w, apiv1.Problem{Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token", Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token"})
 		return
 	}
 	request := r.Method + " " + r.URL.RequestURI()
@@ -183,7 +183,7 @@ func (f *fakeAPI) stream(w http.ResponseWriter, r *http.Request, e exchange) {
 	}
 }
 
-func writeProblem(w http.ResponseWriter, p client.Problem) {
+func writeProblem(w http.ResponseWriter, p apiv1.Problem) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(p)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -27,12 +27,12 @@ func (a *app) freezeAdd() *cobra.Command {
 	except := cmd.Flags().String("except", "", "release that is exempt from the freeze")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.createFreeze(cmd.Context(), client.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*ttl).UTC()})
+		return a.createFreeze(cmd.Context(), apiv1.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*ttl).UTC()})
 	}
 	return cmd
 }
 
-func (a *app) createFreeze(ctx context.Context, in client.FreezeCreate) error {
+func (a *app) createFreeze(ctx context.Context, in apiv1.FreezeCreate) error {
 	if a.flags.reason == "" {
 		return fleet.Invalid("reason", "--reason is required for a freeze")
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -113,7 +114,7 @@ func (a *app) groupRekey() *cobra.Command {
 		ValidArgsFunction: firstArg(a.completeGroups),
 	}
 	yes := yesFlag(cmd)
-	var in client.GroupRekey
+	var in apiv1.GroupRekey
 	cmd.Flags().BoolVar(&in.EpochOnly, "epoch-only", false, "start a new epoch without replacing certificate keys")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !in.EpochOnly {
@@ -136,7 +137,7 @@ func (a *app) groupRekey() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showGroupKeys(k client.GroupKeys) error {
+func (a *app) showGroupKeys(k apiv1.GroupKeys) error {
 	t := newTable(a.Out)
 	t.row("group", k.Group)
 	t.row("epoch", k.Number)
@@ -195,7 +196,7 @@ func (a *app) groupCanary() *cobra.Command {
 		if *bake != bake.Truncate(time.Second) {
 			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
+		return call(cmd.Context(), a, s, http.MethodPost, path, apiv1.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
 	}
 	return cmd
 }

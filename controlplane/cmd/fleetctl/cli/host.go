@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -67,7 +67,7 @@ func (a *app) hostAdd() *cobra.Command {
 		if len(o.origins) == 0 {
 			return usagef(cmd, "--origin is required for %s, for example --origin https://203.0.113.10", name)
 		}
-		in := client.HostCreate{Name: string(name), Mode: fleet.Mode(*mode), Certificate: *certificate}
+		in := apiv1.HostCreate{Name: string(name), Mode: fleet.Mode(*mode), Certificate: *certificate}
 		if _, err := fleet.ParseCertificatePolicy(in.Certificate); err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (a *app) hostAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		settings := edits.apply(client.HostUpdate{}, fleet.HostSpec{})
+		settings := edits.apply(apiv1.HostUpdate{}, fleet.HostSpec{})
 		in.TLS, in.Forwarding = settings.TLS, settings.Forwarding
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -99,7 +99,7 @@ func certificateFlag(cmd *cobra.Command) *string {
 	return f
 }
 
-func (a *app) showAdded(h client.HostView) error {
+func (a *app) showAdded(h apiv1.HostView) error {
 	if err := a.printLine("host %s added in mode %s. Create these DNS records:\n", h.Name, h.Spec.Mode); err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (a *app) showAdded(h client.HostView) error {
 }
 
 // showClaim prints the deadline of an unproven host, and whether another account contests it.
-func (a *app) showClaim(h client.HostView) error {
+func (a *app) showClaim(h apiv1.HostView) error {
 	if !h.Unproven() || h.Deleting() {
 		return nil
 	}
@@ -195,7 +195,7 @@ func (a *app) hostShow() *cobra.Command {
 }
 
 // callHost sends a request without a body for a host.
-func (a *app) callHost(cmd *cobra.Command, method, typed string, show func(client.HostView) error, rest ...string) error {
+func (a *app) callHost(cmd *cobra.Command, method, typed string, show func(apiv1.HostView) error, rest ...string) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -208,7 +208,7 @@ func (a *app) callHost(cmd *cobra.Command, method, typed string, show func(clien
 }
 
 // changeHost updates a host, failing on a concurrent modification.
-func (a *app) changeHost(cmd *cobra.Command, typed string, in client.HostUpdate, show func(client.HostView) error) error {
+func (a *app) changeHost(cmd *cobra.Command, typed string, in apiv1.HostUpdate, show func(apiv1.HostView) error) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -217,10 +217,10 @@ func (a *app) changeHost(cmd *cobra.Command, typed string, in client.HostUpdate,
 	if err != nil {
 		return err
 	}
-	return patchObject(cmd.Context(), a, s, path, func(client.HostView) any { return in }, show)
+	return patchObject(cmd.Context(), a, s, path, func(apiv1.HostView) any { return in }, show)
 }
 
-func (a *app) showHost(h client.HostView) error {
+func (a *app) showHost(h apiv1.HostView) error {
 	t := newTable(a.Out)
 	t.row("host", h.Name)
 	t.row("status", h.Observed.Status)
@@ -278,7 +278,7 @@ func (a *app) showHost(h client.HostView) error {
 }
 
 // showConditions prints the conditions table, followed by the details that are too long for a column.
-func (a *app) showConditions(h client.HostView) error {
+func (a *app) showConditions(h apiv1.HostView) error {
 	o, advised := h.Observed, map[string]bool{}
 	t := newTable(a.Out, "CONDITION", "STATE", "REASON", "SINCE", "NEXT CHECK")
 	var details []string
@@ -337,7 +337,7 @@ func (a *app) hostSet() *cobra.Command {
 	o.register(cmd)
 	mode, edge, certificate, fail := modeFlag(cmd), newEdgeFlags(cmd), certificateFlag(cmd), failFlag(cmd)
 	sensitivity := sensitivityFlags(cmd)
-	var in client.HostUpdate
+	var in apiv1.HostUpdate
 	cmd.Flags().Func("instance", "application `name` matched by rule conditions on instance; '' clears it", func(s string) error { in.Instance = &s; return nil })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		policy, err := fail(cmd)
@@ -371,10 +371,10 @@ func (a *app) hostSet() *cobra.Command {
 			}
 			in.Certificate = certificate
 		}
-		if in == (client.HostUpdate{}) && len(edits) == 0 && policy == nil && !sensitivity.given() {
+		if in == (apiv1.HostUpdate{}) && len(edits) == 0 && policy == nil && !sensitivity.given() {
 			return usagef(cmd, "nothing to change: specify --origin, --mode, --region or another flag")
 		}
-		return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
+		return a.editHost(cmd, args[0], func(h apiv1.HostView) (apiv1.HostUpdate, error) {
 			in := edits.apply(in, h.Spec)
 			if sensitivity.given() {
 				changed, err := sensitivity.apply(h.Spec.Sensitivity)
@@ -389,7 +389,7 @@ func (a *app) hostSet() *cobra.Command {
 				return in, err
 			}
 			return in, nil
-		}, func(h client.HostView) error { return a.printLine("host %s updated", h.Name) })
+		}, func(h apiv1.HostView) error { return a.printLine("host %s updated", h.Name) })
 	}
 	return cmd
 }
@@ -473,7 +473,7 @@ func (a *app) hostEndpoints() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("hosts", args[0], "endpoints"), func(l client.EndpointList) error {
+			return get(cmd.Context(), a, s, s.path("hosts", args[0], "endpoints"), func(l apiv1.EndpointList) error {
 				if len(l.Items) == 0 {
 					return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")
 				}

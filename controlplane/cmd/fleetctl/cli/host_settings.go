@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -76,7 +77,7 @@ func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 type edits []func(*fleet.HostTLS, *fleet.Forwarding)
 
 // apply applies the edits to s and adds the changed sections to in.
-func (es edits) apply(in client.HostUpdate, s fleet.HostSpec) client.HostUpdate {
+func (es edits) apply(in apiv1.HostUpdate, s fleet.HostSpec) apiv1.HostUpdate {
 	t, f := s.TLS, s.Forwarding
 	for _, edit := range es {
 		edit(&t, &f)
@@ -171,7 +172,7 @@ func readCA(file, field string) (string, error) {
 }
 
 // editHost reads a host and applies the update that edit returns, failing on a concurrent modification.
-func (a *app) editHost(cmd *cobra.Command, typed string, edit func(client.HostView) (client.HostUpdate, error), show func(client.HostView) error) error {
+func (a *app) editHost(cmd *cobra.Command, typed string, edit func(apiv1.HostView) (apiv1.HostUpdate, error), show func(apiv1.HostView) error) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -181,7 +182,7 @@ func (a *app) editHost(cmd *cobra.Command, typed string, edit func(client.HostVi
 		return err
 	}
 	var before []byte
-	var read client.HostView
+	var read apiv1.HostView
 	if err := s.read(cmd.Context(), path, nil, &before, &read); err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -117,7 +117,7 @@ func (a *app) incidentAdvance(verb string, to fleet.IncidentState, short, reason
 		if err != nil {
 			return err
 		}
-		in := client.IncidentAdvance{State: to, Tenants: nonEmpty[fleet.TenantID](*affects)}
+		in := apiv1.IncidentAdvance{State: to, Tenants: nonEmpty[fleet.TenantID](*affects)}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents", args[0], "state"), in, func(i fleet.Incident) error {
 			return a.printLine("incident %s is %s", i.ID, i.State)
 		})

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -45,7 +45,7 @@ func (a *app) integrationAdd() *cobra.Command {
 	}
 	r := newReceiverFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.IntegrationCreate{ID: fleet.IntegrationID(args[0])}
+		in := apiv1.IntegrationCreate{ID: fleet.IntegrationID(args[0])}
 		if err := fleet.ValidateID("integration", in.ID); err != nil {
 			return err
 		}
@@ -69,7 +69,7 @@ func (a *app) integrationAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations"), in, func(i client.IntegrationCreated) error {
+		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations"), in, func(i apiv1.IntegrationCreated) error {
 			return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
 		})
 	}
@@ -77,7 +77,7 @@ func (a *app) integrationAdd() *cobra.Command {
 }
 
 // showSecret prints the message done. If there is a signing secret, only the secret is written to standard output.
-func (a *app) showSecret(i client.IntegrationCreated, done string) error {
+func (a *app) showSecret(i apiv1.IntegrationCreated, done string) error {
 	if i.Secret == "" {
 		return a.printLine("%s", done)
 	}
@@ -95,7 +95,7 @@ func (a *app) integrationList() *cobra.Command {
 				return err
 			}
 			header := []string{"NAME", "KIND", "TARGET", "FORMAT", "STATUS", "SENT", "LAST", "NOTICE"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("integrations")}, header, func(i client.IntegrationView) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("integrations")}, header, func(i apiv1.IntegrationView) []any {
 				last := ""
 				if i.Last != nil {
 					last = a.age(i.Last.At)
@@ -114,7 +114,7 @@ func (a *app) integrationShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("integrations", args[0]), func(i client.IntegrationView) error {
+			return get(cmd.Context(), a, s, s.path("integrations", args[0]), func(i apiv1.IntegrationView) error {
 				t := newTable(a.Out)
 				t.row("integration", i.ID)
 				t.row("kind", i.Kind)
@@ -156,11 +156,11 @@ func (a *app) integrationTest() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			var r client.IntegrationTestResult
+			var r apiv1.IntegrationTestResult
 			if err := json.Unmarshal(raw, &r); err == nil && !r.OK {
 				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s", args[0], r.Reason)
 			}
-			return printResponse(a, raw, func(r client.IntegrationTestResult) error {
+			return printResponse(a, raw, func(r apiv1.IntegrationTestResult) error {
 				return a.printLine("test event for %s delivered in %d ms", args[0], r.DurationMS)
 			})
 		},
@@ -179,7 +179,7 @@ func (a *app) integrationSet() *cobra.Command {
 	rotate := cmd.Flags().Bool("rotate-secret", false, "generate a new webhook signing secret")
 	overlap := cmd.Flags().Duration("overlap", 24*time.Hour, "how long the previous secret remains in use after --rotate-secret")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		var in client.IntegrationUpdate
+		var in apiv1.IntegrationUpdate
 		address, err := r.address(a, cmd, args[1:])
 		if err != nil {
 			return err
@@ -199,12 +199,12 @@ func (a *app) integrationSet() *cobra.Command {
 		}
 		path := s.path("integrations", args[0])
 		if *rotate {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "rotate"), client.IntegrationRotate{Overlap: overlap.String()}, func(i client.IntegrationCreated) error {
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "rotate"), apiv1.IntegrationRotate{Overlap: overlap.String()}, func(i apiv1.IntegrationCreated) error {
 				return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+", then with the new secret only")
 			})
 		}
 		var applyErr error
-		edit := func(i client.IntegrationView) any {
+		edit := func(i apiv1.IntegrationView) any {
 			applyErr = r.apply(a, cmd, &i.Spec)
 			in.Spec = &i.Spec
 			return in
@@ -212,7 +212,7 @@ func (a *app) integrationSet() *cobra.Command {
 		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // validate before sending any request
 			return err
 		}
-		err = patchObject(cmd.Context(), a, s, path, edit, func(i client.IntegrationView) error { return a.printLine("integration %s updated", i.ID) })
+		err = patchObject(cmd.Context(), a, s, path, edit, func(i apiv1.IntegrationView) error { return a.printLine("integration %s updated", i.ID) })
 		if applyErr != nil {
 			return applyErr
 		}
@@ -235,11 +235,11 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(i client.IntegrationView) any {
+			edit := func(i apiv1.IntegrationView) any {
 				i.Spec.Disabled = disabled
-				return client.IntegrationUpdate{Spec: &i.Spec}
+				return apiv1.IntegrationUpdate{Spec: &i.Spec}
 			}
-			return patchObject(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i client.IntegrationView) error {
+			return patchObject(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i apiv1.IntegrationView) error {
 				return a.printLine("integration %s %sd", i.ID, verb)
 			})
 		},
@@ -301,7 +301,7 @@ func (a *app) integrationReplay() *cobra.Command {
 		if (*delivery == "") == (*since == "") {
 			return usagef(cmd, "specify either --since or --delivery")
 		}
-		in := client.ReplayRequest{Delivery: *delivery}
+		in := apiv1.ReplayRequest{Delivery: *delivery}
 		for text, into := range map[*string]*time.Time{since: &in.Since, until: &in.Until} {
 			if *text == "" {
 				continue

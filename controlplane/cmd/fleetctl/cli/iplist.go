@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
@@ -54,7 +55,7 @@ func (a *app) iplistAdd() *cobra.Command {
 		if err := list.Validate(); err != nil {
 			return usagef(cmd, "%v", err)
 		}
-		var in client.ListsChange
+		var in apiv1.ListsChange
 		var end time.Time
 		if *expires != "" {
 			var err error
@@ -63,9 +64,9 @@ func (a *app) iplistAdd() *cobra.Command {
 			}
 		}
 		for _, target := range args[1:] {
-			in.Put = append(in.Put, client.ListPut{Target: target, List: list, ExpiresAt: end})
+			in.Put = append(in.Put, apiv1.ListPut{Target: target, List: list, ExpiresAt: end})
 		}
-		return a.changeLists(cmd, in, func(out client.ListsChanged) error {
+		return a.changeLists(cmd, in, func(out apiv1.ListsChanged) error {
 			for _, e := range out.Put {
 				if err := a.printLine("%s is on the %s list %s", e.Target, e.List, untilText(e.ExpiresAt)); err != nil {
 					return err
@@ -84,7 +85,7 @@ func untilText(t time.Time) string {
 	return "until " + t.UTC().Format(time.RFC3339)
 }
 
-func (a *app) changeLists(cmd *cobra.Command, in client.ListsChange, show func(client.ListsChanged) error) error {
+func (a *app) changeLists(cmd *cobra.Command, in apiv1.ListsChange, show func(apiv1.ListsChanged) error) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -97,7 +98,7 @@ func (a *app) iplistDelete() *cobra.Command {
 		Use: "delete TARGET…", Aliases: []string{"rm", "remove"}, Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"), ValidArgsFunction: a.completeField("target", "iplists", "entries"),
 		Example: "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeLists(cmd, client.ListsChange{Remove: args}, func(out client.ListsChanged) error {
+			return a.changeLists(cmd, apiv1.ListsChange{Remove: args}, func(out apiv1.ListsChanged) error {
 				for _, e := range out.Removed {
 					if err := a.printLine("%s removed from the %s list", e.Target, e.List); err != nil {
 						return err
@@ -121,7 +122,7 @@ func (a *app) iplistList() *cobra.Command {
 		q := url.Values{}
 		setIfNotEmpty(q, "list", *list)
 		header := []string{"TARGET", "LIST", "EXPIRES", "BY", "REASON", "AGE"}
-		return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e client.ListEntryView) []any {
+		return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e apiv1.ListEntryView) []any {
 			end := a.age(e.ExpiresAt)
 			if e.Expired {
 				end = "expired"
@@ -157,7 +158,7 @@ func (a *app) iplistCheck() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showChecked(c client.ListCheckResult) error {
+func (a *app) showChecked(c apiv1.ListCheckResult) error {
 	if c.List == "" {
 		if err := a.printLine("%s is not on any list", c.Address); err != nil {
 			return err
@@ -269,7 +270,7 @@ func (a *app) iplistImport() *cobra.Command {
 		if *file == "" {
 			return usagef(cmd, "specify -f FILE, or -f - for standard input")
 		}
-		in := client.FeedWrite{List: fleet.IPList(*list)}
+		in := apiv1.FeedWrite{List: fleet.IPList(*list)}
 		if err := in.List.Validate(); err != nil {
 			return usagef(cmd, "%v", err)
 		}
@@ -331,7 +332,7 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 const stageBytes = 500 << 10
 
 // importFeed uploads the chunks that the feed lacks, then replaces the feed's chunk list.
-func (a *app) importFeed(ctx context.Context, s *session, name string, in client.FeedWrite, prefixes []netip.Prefix) error {
+func (a *app) importFeed(ctx context.Context, s *session, name string, in apiv1.FeedWrite, prefixes []netip.Prefix) error {
 	path := s.path("iplists", "feeds", name)
 	old, err := client.Get[fleet.Feed](ctx, s.Client, path, nil)
 	condition := client.IfMatch(old)
@@ -341,7 +342,7 @@ func (a *app) importFeed(ctx context.Context, s *session, name string, in client
 	if err != nil {
 		return err
 	}
-	var send client.FeedChunks
+	var send apiv1.FeedChunks
 	size := 0
 	flush := func() error {
 		if len(send.Chunks) == 0 {
@@ -391,7 +392,7 @@ func (a *app) iplistExport() *cobra.Command {
 				}
 				return write(a.Out, b)
 			}
-			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: url.Values{}, cursor: "cursor"}, nil, func(e client.ListEntryView) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: url.Values{}, cursor: "cursor"}, nil, func(e apiv1.ListEntryView) []any {
 				return []any{e.Target, "# " + string(e.List), untilText(e.ExpiresAt), e.Reason}
 			})
 		},

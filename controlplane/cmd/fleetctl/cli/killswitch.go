@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -32,7 +32,7 @@ func (a *app) killSwitchOn() *cobra.Command {
 	}
 	ttl := cmd.Flags().Duration("for", 24*time.Hour, "time until the kill switch expires")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.KillSwitchCreate{Type: fleet.KillSwitchType(args[0]), Tenant: fleet.TenantID(a.flags.tenant), ExpiresAt: a.Now().Add(*ttl).UTC()}
+		in := apiv1.KillSwitchCreate{Type: fleet.KillSwitchType(args[0]), Tenant: fleet.TenantID(a.flags.tenant), ExpiresAt: a.Now().Add(*ttl).UTC()}
 		if len(args) > 1 {
 			in.Value = args[1]
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -70,7 +70,7 @@ sent to the control plane and is not stored.`,
 	}
 	r, m := newRequestFlags(cmd), newMaskFlags(a, cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		in := client.MaskTest{}
+		in := apiv1.MaskTest{}
 		var err error
 		if in.Request, err = r.read(a, cmd); err != nil {
 			return err
@@ -96,7 +96,7 @@ var maskReasons = map[string]string{
 	"container": "only the matching field is sent", "missing": "everything is masked",
 }
 
-func (a *app) showMasked(m client.MaskTestResult) error {
+func (a *app) showMasked(m apiv1.MaskTestResult) error {
 	t := newTable(a.Out, "POINT", "BEFORE", "AFTER", "REASON")
 	for _, v := range m.Values {
 		reason := maskReasons[v.By]
@@ -127,7 +127,7 @@ func (a *app) maskCoverage() *cobra.Command {
 	}
 }
 
-func (a *app) showCoverage(c client.MaskCoverage) error {
+func (a *app) showCoverage(c apiv1.MaskCoverage) error {
 	summary := fmt.Sprintf("%d endpoints observed in %d requests over %s", c.Endpoints, c.Requests, a.age(c.Since))
 	if c.Endpoints == 0 {
 		return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")

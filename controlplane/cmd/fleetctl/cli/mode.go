@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -45,7 +45,7 @@ func (a *app) modeGet() *cobra.Command {
 		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callHost(cmd, http.MethodGet, args[0], func(h client.HostView) error { return a.printLine("%s", h.Spec.Mode) })
+			return a.callHost(cmd, http.MethodGet, args[0], func(h apiv1.HostView) error { return a.printLine("%s", h.Spec.Mode) })
 		},
 	}
 }
@@ -59,7 +59,7 @@ func (a *app) modeSet() *cobra.Command {
 			if m == "" || checkMode(m) != nil {
 				return usagef(cmd, "invalid mode %q: use off, monitoring, safe_blocking, block or inherit", args[1])
 			}
-			return a.changeHost(cmd, args[0], client.HostUpdate{Mode: &m}, func(h client.HostView) error {
+			return a.changeHost(cmd, args[0], apiv1.HostUpdate{Mode: &m}, func(h apiv1.HostView) error {
 				return a.printLine("mode of %s set to %s; follow the deployment with 'fleetctl ruleset status --kind config'", h.Name, h.Spec.Mode)
 			})
 		},

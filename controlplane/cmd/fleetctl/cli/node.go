@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -38,7 +38,7 @@ func (a *app) nodeList() *cobra.Command {
 			query.Set("overdue", "true")
 		}
 		header := []string{"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES"}
-		return printList(cmd.Context(), a, s, listing{path: apiPath("nodes"), cursor: "cursor", query: query}, header, func(n client.NodeView) []any {
+		return printList(cmd.Context(), a, s, listing{path: apiPath("nodes"), cursor: "cursor", query: query}, header, func(n apiv1.NodeView) []any {
 			o := n.Observed
 			return []any{n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software, releaseStatusText(n), patchesText(n), addressesText(n.Node)}
 		})
@@ -61,7 +61,7 @@ func nodeState(n fleet.Node) string {
 }
 
 // releaseStatusText summarizes whether a node's release needs an update.
-func releaseStatusText(n client.NodeView) string {
+func releaseStatusText(n apiv1.NodeView) string {
 	u := n.Update
 	if u == nil {
 		return ""
@@ -110,7 +110,7 @@ func (a *app) nodeShow() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showNode(v client.NodeView) error {
+func (a *app) showNode(v apiv1.NodeView) error {
 	n, o := v.Node, v.Observed
 	t := newTable(a.Out)
 	t.row("node", n.ID)
@@ -188,7 +188,7 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return client.NodeUpdate{Cordoned: &cordon} }
+			edit := func(fleet.Node) any { return apiv1.NodeUpdate{Cordoned: &cordon} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine(done, n.ID)
 			})
@@ -228,14 +228,14 @@ func (a *app) nodeJoinToken() *cobra.Command {
 	cmd.Flags().StringVar(&region, "region", "", "region (default \"default\")")
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		in := client.JoinTokenCreate{Kind: fleet.JoinNode, Group: fleet.GroupName(groupName), Region: fleet.RegionName(region)}
+		in := apiv1.JoinTokenCreate{Kind: fleet.JoinNode, Group: fleet.GroupName(groupName), Region: fleet.RegionName(region)}
 		return a.createJoinToken(cmd, in, *ttl, "pass it to the new node's supervisor")
 	}
 	return cmd
 }
 
 // patchesText summarizes a node's pending operating system updates.
-func patchesText(n client.NodeView) string {
+func patchesText(n apiv1.NodeView) string {
 	if n.Patching == nil || n.Observed.Supervisor == nil {
 		return ""
 	}
@@ -260,7 +260,7 @@ func patchesText(n client.NodeView) string {
 }
 
 // showSystem adds rows for a node's operating system and pending updates.
-func (a *app) showSystem(t *table, v client.NodeView) {
+func (a *app) showSystem(t *table, v apiv1.NodeView) {
 	if v.Observed.Supervisor == nil {
 		return
 	}
@@ -317,7 +317,7 @@ func (a *app) nodeLabel() *cobra.Command {
 				if labels[name] = value; value == "" {
 					delete(labels, name)
 				}
-				return client.NodeUpdate{Labels: &labels}
+				return apiv1.NodeUpdate{Labels: &labels}
 			}
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
@@ -353,7 +353,7 @@ func (a *app) nodeUnlock() *cobra.Command {
 }
 
 func (a *app) nodeUpgrade() *cobra.Command {
-	var in client.NodeUpgrade
+	var in apiv1.NodeUpgrade
 	cmd := &cobra.Command{
 		Use: "upgrade NODE…", Short: "Upgrade self-managed nodes", Args: variadicArgs("NODE"), ValidArgsFunction: a.completeNodes,
 		Long: "Upgrade self-managed nodes, starting with one canary. A node that regresses rolls back automatically.\n" +
@@ -401,7 +401,7 @@ func (a *app) nodeWeight() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return client.NodeUpdate{Weight: &weight} }
+			edit := func(fleet.Node) any { return apiv1.NodeUpdate{Weight: &weight} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
 			})

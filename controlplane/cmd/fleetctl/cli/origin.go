@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -34,7 +34,7 @@ func (a *app) originList() *cobra.Command {
 	}
 }
 
-func (a *app) showOrigins(h client.HostView) error {
+func (a *app) showOrigins(h apiv1.HostView) error {
 	t := newTable(a.Out, "ORIGIN", "TLS NAME", "CA")
 	for _, o := range h.Spec.Origins {
 		ca := ""
@@ -66,15 +66,15 @@ func (a *app) originAdd() *cobra.Command {
 		if o.CA, err = readCA(*file, "origin"); err != nil {
 			return err
 		}
-		return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
+		return a.editHost(cmd, args[0], func(h apiv1.HostView) (apiv1.HostUpdate, error) {
 			origins := slices.Clone(h.Spec.Origins)
 			if i := slices.IndexFunc(origins, func(b fleet.Origin) bool { return b.URL == o.URL }); i >= 0 {
 				origins[i] = o
 			} else {
 				origins = append(origins, o)
 			}
-			return client.HostUpdate{Origins: &origins}, nil
-		}, func(h client.HostView) error { return a.printLine("host %s now forwards to %s", h.Name, o.URL) })
+			return apiv1.HostUpdate{Origins: &origins}, nil
+		}, func(h apiv1.HostView) error { return a.printLine("host %s now forwards to %s", h.Name, o.URL) })
 	}
 	return cmd
 }
@@ -85,16 +85,16 @@ func (a *app) originRemove() *cobra.Command {
 		Long:    "Remove an origin from a host. In-flight requests complete normally. The last origin cannot be removed.",
 		Example: "  fleetctl origin remove shop.example.com https://203.0.113.11",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
+			return a.editHost(cmd, args[0], func(h apiv1.HostView) (apiv1.HostUpdate, error) {
 				origins := slices.DeleteFunc(slices.Clone(h.Spec.Origins), func(o fleet.Origin) bool { return o.URL == args[1] })
 				switch {
 				case len(origins) == len(h.Spec.Origins):
-					return client.HostUpdate{}, fleet.NewError(fleet.ErrNotFound, "origin", "host %s has no origin %s: see 'fleetctl origin list %s'", h.Name, args[1], h.Name)
+					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrNotFound, "origin", "host %s has no origin %s: see 'fleetctl origin list %s'", h.Name, args[1], h.Name)
 				case len(origins) == 0:
-					return client.HostUpdate{}, fleet.NewError(fleet.ErrConflict, "origin", "%s is the last origin of %s: add another first", args[1], h.Name)
+					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrConflict, "origin", "%s is the last origin of %s: add another first", args[1], h.Name)
 				}
-				return client.HostUpdate{Origins: &origins}, nil
-			}, func(h client.HostView) error { return a.printLine("host %s no longer forwards to %s", h.Name, args[1]) })
+				return apiv1.HostUpdate{Origins: &origins}, nil
+			}, func(h apiv1.HostView) error { return a.printLine("host %s no longer forwards to %s", h.Name, args[1]) })
 		},
 	}
 }
@@ -122,7 +122,7 @@ func (a *app) originHealth() *cobra.Command {
 	}
 }
 
-func (a *app) showOriginHealth(v client.OriginViews) error {
+func (a *app) showOriginHealth(v apiv1.OriginViews) error {
 	t := newTable(a.Out, "ORIGIN", "HEALTH", "REASON", "CLIENT CERT", "EXPIRES")
 	for _, o := range v.Origins {
 		subject, expires := "", ""
@@ -136,7 +136,7 @@ func (a *app) showOriginHealth(v client.OriginViews) error {
 }
 
 // originHealthText returns an origin's health summary and each node's reason for ejecting it.
-func (a *app) originHealthText(v client.OriginViews, o client.OriginView) (health, reason string) {
+func (a *app) originHealthText(v apiv1.OriginViews, o apiv1.OriginView) (health, reason string) {
 	if len(v.Nodes) == 0 {
 		return "unknown", "no node has reported"
 	}
@@ -179,11 +179,11 @@ func (a *app) originSet() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodPost, path, client.OriginCertDelete{Origin: args[1]}, func(fleet.OriginCert) error {
+			return call(cmd.Context(), a, s, http.MethodPost, path, apiv1.OriginCertDelete{Origin: args[1]}, func(fleet.OriginCert) error {
 				return a.printLine("client certificate for %s removed", args[1])
 			})
 		}
-		in := client.OriginCertSet{Origin: args[1]}
+		in := apiv1.OriginCertSet{Origin: args[1]}
 		if in.Certificate, err = readPEM(*cert, "certificate", fleet.MaxOriginChainBytes); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -60,7 +61,7 @@ func (a *app) rateLimitAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), client.RuleCreate{Spec: *spec}, func(r fleet.Rule) error {
+		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{Spec: *spec}, func(r fleet.Rule) error {
 			return a.printLine("rate limit %s added: %s; follow the deployment with 'fleetctl ruleset status --wait'", r.ID, limitText(*r.Spec.RateLimit))
 		})
 	}
@@ -100,15 +101,15 @@ func limitText(l fleet.RateLimit) string {
 }
 
 // listRateLimits returns the tenant's rate limit rules.
-func listRateLimits(cmd *cobra.Command, s *session) ([]client.RuleView, error) {
-	var list []client.RuleView
+func listRateLimits(cmd *cobra.Command, s *session) ([]apiv1.RuleView, error) {
+	var list []apiv1.RuleView
 	q := url.Values{"limit": {"100"}}
 	for {
-		p, err := client.Get[client.Page[client.RuleView]](cmd.Context(), s.Client, s.path("rules"), q)
+		p, err := client.Get[apiv1.Page[apiv1.RuleView]](cmd.Context(), s.Client, s.path("rules"), q)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, slices.DeleteFunc(p.Items, func(r client.RuleView) bool { return r.Spec.Kind != fleet.RuleRateLimit })...)
+		list = append(list, slices.DeleteFunc(p.Items, func(r apiv1.RuleView) bool { return r.Spec.Kind != fleet.RuleRateLimit })...)
 		if p.Next == "" {
 			return list, nil
 		}
@@ -136,7 +137,7 @@ func (a *app) rateLimitList() *cobra.Command {
 				return err
 			}
 			if a.isJSON() {
-				return a.printValue(client.Page[client.RuleView]{Items: append([]client.RuleView{}, list...)})
+				return a.printValue(apiv1.Page[apiv1.RuleView]{Items: append([]apiv1.RuleView{}, list...)})
 			}
 			t := newTable(a.Out, "RULE", "LIMIT", "COUNTED BY", "CONDITIONS", "EXPIRES", "COMMENT")
 			for _, r := range list {
@@ -187,7 +188,7 @@ func (a *app) rateLimitStatus() *cobra.Command {
 		}
 		q := url.Values{"type": {string(fleet.AttackRateLimit)}, "since": {from.UTC().Format(time.RFC3339)}, "limit": {"100"}}
 		for seen := 0; seen < statusEvents; {
-			p, err := client.Get[client.Page[fleet.Event]](cmd.Context(), s.Client, s.path("events"), q)
+			p, err := client.Get[apiv1.Page[fleet.Event]](cmd.Context(), s.Client, s.path("events"), q)
 			if err != nil {
 				return err
 			}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -21,7 +21,7 @@ func (a *app) regionList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("regions")}, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r client.RegionStatus) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("regions")}, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r apiv1.RegionStatus) []any {
 				if r.Withdrawn == nil {
 					return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, "in dns", "", ""}
 				}
@@ -49,7 +49,7 @@ func (a *app) regionShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("regions", args[0]), func(r client.RegionStatus) error {
+			return get(cmd.Context(), a, s, apiPath("regions", args[0]), func(r apiv1.RegionStatus) error {
 				t := newTable(a.Out)
 				t.row("region", r.Name)
 				t.row("state", regionState(r.Region))
@@ -83,7 +83,7 @@ func (a *app) regionWithdraw() *cobra.Command {
 				return err
 			}
 		}
-		return a.changeRegion(cmd, args[0], "withdraw", client.RegionWithdraw{Force: *force}, "region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s")
+		return a.changeRegion(cmd, args[0], "withdraw", apiv1.RegionWithdraw{Force: *force}, "region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s")
 	}
 	return cmd
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
@@ -180,7 +181,7 @@ func (a *app) releaseList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r client.NodeRelease) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r apiv1.NodeRelease) []any {
 				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), joinComma(r.UpgradesFrom), joinComma(slices.Sorted(maps.Keys(r.Binaries))), a.endOfLifeText(r.SupportedUntil), r.Ring}
 			})
 		},
@@ -208,11 +209,11 @@ func (a *app) releaseShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all, err := client.Get[client.Page[client.NodeRelease]](cmd.Context(), s.Client, apiPath("releases"), nil)
+			all, err := client.Get[apiv1.Page[apiv1.NodeRelease]](cmd.Context(), s.Client, apiPath("releases"), nil)
 			if err != nil {
 				return err
 			}
-			i := slices.IndexFunc(all.Items, func(r client.NodeRelease) bool { return r.Version == args[0] })
+			i := slices.IndexFunc(all.Items, func(r apiv1.NodeRelease) bool { return r.Version == args[0] })
 			if i < 0 {
 				return fleet.NewError(fleet.ErrNotFound, "version", "release %s not found: see 'fleetctl release list'", args[0])
 			}
@@ -275,7 +276,7 @@ func (a *app) releaseEOL() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), client.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), apiv1.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
 			return a.printLine("release %s is supported until %s", args[0], a.endOfLifeText(end))
 		})
 	}
@@ -310,7 +311,7 @@ func (a *app) completeReleases(cmd *cobra.Command, _ []string, _ string) ([]stri
 }
 
 func (a *app) releasePromote() *cobra.Command {
-	var in client.ReleasePromote
+	var in apiv1.ReleasePromote
 	cmd := &cobra.Command{
 		Use: "promote VERSION", Short: "Promote a release to the next ring", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long: "Make a release available to the node groups of the next ring. A new release is available to ring 0,\n" +
@@ -340,7 +341,7 @@ func (a *app) releaseHold() *cobra.Command {
 	}
 	ttl := cmd.Flags().Duration("for", 24*time.Hour, "duration of the hold")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return a.createFreeze(cmd.Context(), client.FreezeCreate{Only: args[0], Expires: a.Now().Add(*ttl).UTC()})
+		return a.createFreeze(cmd.Context(), apiv1.FreezeCreate{Only: args[0], Expires: a.Now().Add(*ttl).UTC()})
 	}
 	return cmd
 }
@@ -352,7 +353,7 @@ func (a *app) releaseFinding() *cobra.Command {
 }
 
 func (a *app) findingAdd() *cobra.Command {
-	var in client.ReleaseFindingAdd
+	var in apiv1.ReleaseFindingAdd
 	cmd := &cobra.Command{
 		Use: "add VERSION NAME", Short: "Record a vulnerability in a release", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long: "Record a vulnerability in a release. An open critical finding blocks rollouts of the release unless\n" +

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
@@ -48,9 +49,9 @@ func (a *app) releaseKeyOnline() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		show := func(k client.ReleaseKey) error { return a.printLine("%s", k.Key) }
+		show := func(k apiv1.ReleaseKey) error { return a.printLine("%s", k.Key) }
 		if !*regenerate {
-			list, err := client.Get[client.Page[json.RawMessage]](cmd.Context(), s.Client, apiPath("release-keys"), nil)
+			list, err := client.Get[apiv1.Page[json.RawMessage]](cmd.Context(), s.Client, apiPath("release-keys"), nil)
 			if err != nil {
 				return err
 			}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -29,7 +29,7 @@ func (a *app) rolloutCommand() *cobra.Command {
 const exitChangesPlanned = 10
 
 // rolloutRequestFlags registers the flags that select a rollout's group and release kind.
-func (a *app) rolloutRequestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
+func (a *app) rolloutRequestFlags(cmd *cobra.Command, q *apiv1.RolloutRequest) {
 	f := cmd.Flags()
 	f.StringVar((*string)(&q.Group), "group", string(fleet.DefaultGroup), "node group")
 	f.BoolVar(&q.Emergency, "emergency", false, "deploy an urgent fix with fewer, shorter waves, ignoring the customer's update windows")
@@ -44,7 +44,7 @@ func (a *app) rolloutRequestFlags(cmd *cobra.Command, q *client.RolloutRequest) 
 }
 
 func (a *app) rolloutPlan() *cobra.Command {
-	var q client.RolloutRequest
+	var q apiv1.RolloutRequest
 	cmd := &cobra.Command{
 		Use: "plan RELEASE", Short: "Preview a rollout without starting it", Args: exactArgs("RELEASE"),
 		Long:    "Show which nodes a rollout would update, and when. RELEASE is a binary release version or the name of\na patch plan.",
@@ -62,7 +62,7 @@ func (a *app) rolloutPlan() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var p client.RolloutPlan
+		var p apiv1.RolloutPlan
 		if err := decode(raw, &p); err != nil {
 			return err
 		}
@@ -92,7 +92,7 @@ func followFlags(cmd *cobra.Command) followOptions {
 func (f followOptions) enabled(a *app) bool { return *f.wait || isTerminal(a.Out) && !*f.detach }
 
 func (a *app) rolloutStart() *cobra.Command {
-	var in client.RolloutStart
+	var in apiv1.RolloutStart
 	cmd := &cobra.Command{
 		Use: "start RELEASE", Short: "Start a rollout to a node group", Args: exactArgs("RELEASE"),
 		Long: "Deploy a release to a node group: first to a canary, then wave by wave while the updated nodes perform\n" +
@@ -164,12 +164,12 @@ func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollo
 				return err
 			}
 		}
-		return a.sendRolloutAction(cmd.Context(), s, id, client.RolloutAction{Action: action}, detail, canFollow && f.enabled(a))
+		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: action}, detail, canFollow && f.enabled(a))
 	}
 	return cmd
 }
 
-func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in client.RolloutAction, detail string, wait bool) error {
+func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in apiv1.RolloutAction, detail string, wait bool) error {
 	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "actions"), nil, in)
 	if err != nil {
 		return err
@@ -213,7 +213,7 @@ func (a *app) rolloutThrottle() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.sendRolloutAction(cmd.Context(), s, id, client.RolloutAction{Action: "throttle", Pace: pace}, "throttled", false)
+		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: "throttle", Pace: pace}, "throttled", false)
 	}
 	return cmd
 }
@@ -230,7 +230,7 @@ func (a *app) rolloutPromote() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("wave", "full")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.RolloutAction{Action: "promote"}
+		in := apiv1.RolloutAction{Action: "promote"}
 		if cmd.Flags().Changed("wave") {
 			if *wave < 1 {
 				return usagef(cmd, "invalid wave %d: use 1 (the wave after the canary) or higher", *wave)
@@ -269,18 +269,18 @@ func (a *app) rolloutStatus() *cobra.Command {
 		if *watch {
 			return a.followRollout(cmd.Context(), s, id)
 		}
-		return a.showRollout(cmd.Context(), s, id, func(r client.Rollout) error { return write(a.Out, []byte(a.renderRollout(r))) })
+		return a.showRollout(cmd.Context(), s, id, func(r apiv1.Rollout) error { return write(a.Out, []byte(a.renderRollout(r))) })
 	}
 	return cmd
 }
 
 // showRollout prints a rollout and returns the exit code for its state.
-func (a *app) showRollout(ctx context.Context, s *session, id string, show func(client.Rollout) error) error {
+func (a *app) showRollout(ctx context.Context, s *session, id string, show func(apiv1.Rollout) error) error {
 	raw, err := s.Raw(ctx, http.MethodGet, apiPath("rollouts", id), nil, nil)
 	if err != nil {
 		return err
 	}
-	var r client.Rollout
+	var r apiv1.Rollout
 	if err := decode(raw, &r); err != nil {
 		return err
 	}
@@ -317,16 +317,16 @@ func (a *app) rolloutWait() *cobra.Command {
 			return err
 		}
 		var raw []byte
-		var r client.Rollout
+		var r apiv1.Rollout
 		err = a.wait(cmd.Context(), *timeout, "rollout "+id+" is not "+*state, func(ctx context.Context) (bool, string, error) {
-			r = client.Rollout{}
+			r = apiv1.Rollout{}
 			err := s.read(ctx, apiPath("rollouts", id), nil, &raw, &r)
 			return err == nil && (string(r.State) == *state || r.State.IsTerminal()), a.headline(r), err
 		})
 		if err != nil {
 			return err
 		}
-		if err := printResponse(a, raw, func(r client.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
+		if err := printResponse(a, raw, func(r apiv1.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
 			return err
 		}
 		switch {

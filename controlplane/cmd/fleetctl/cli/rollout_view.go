@@ -14,11 +14,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (a *app) showPlan(p client.RolloutPlan) error {
+func (a *app) showPlan(p apiv1.RolloutPlan) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.NodeUpdates), p.Group, roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
 	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "BAKE")
@@ -60,7 +61,7 @@ func waveName(n int) string {
 }
 
 // headline summarizes a rollout in one line.
-func (a *app) headline(r client.Rollout) string {
+func (a *app) headline(r apiv1.Rollout) string {
 	line := fmt.Sprintf("rollout %s of %s to group %s: %s", r.ID, r.To, r.Group, r.Stage())
 	if r.State == fleet.NodeRolloutActive && !r.BakeUntil.IsZero() {
 		line += fmt.Sprintf(" of %s until %s", waveName(r.Wave), r.BakeUntil.UTC().Format(time.TimeOnly+"Z"))
@@ -97,7 +98,7 @@ func nodeUpdateIcon(t fleet.NodeUpdate) string {
 }
 
 // estimateRemaining estimates a rollout's remaining time, assuming no holds.
-func (a *app) estimateRemaining(r client.Rollout) time.Duration {
+func (a *app) estimateRemaining(r apiv1.Rollout) time.Duration {
 	var d time.Duration
 	for i, w := range r.Policy.Waves {
 		if i > r.Wave || i == r.Wave && r.BakeUntil.IsZero() {
@@ -111,7 +112,7 @@ func (a *app) estimateRemaining(r client.Rollout) time.Duration {
 }
 
 // renderRollout renders the full status view of a rollout.
-func (a *app) renderRollout(r client.Rollout) string {
+func (a *app) renderRollout(r apiv1.Rollout) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, a.headline(r))
 	fmt.Fprintf(&b, "  started %s by %s", a.age(r.CreatedAt), sanitize(cmp.Or(r.CreatedBy, "unknown")))
@@ -139,7 +140,7 @@ const maxTreeNodes = 12
 
 // writeRegions lists nodes by region. Beyond maxTreeNodes, it names only failed and updating nodes and counts the
 // others by state.
-func writeRegions(b *strings.Builder, r client.Rollout) {
+func writeRegions(b *strings.Builder, r apiv1.Rollout) {
 	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", nodeUpdateIcon(t)) }
 	nodes, many := slices.Clone(r.NodeUpdates), len(r.NodeUpdates) > maxTreeNodes
 	if many {
@@ -169,7 +170,7 @@ func writeRegions(b *strings.Builder, r client.Rollout) {
 	}
 }
 
-func (a *app) writeWaveBars(b *strings.Builder, r client.Rollout) {
+func (a *app) writeWaveBars(b *strings.Builder, r apiv1.Rollout) {
 	const width = 20
 	for i := range r.Policy.Waves {
 		done, all := 0, 0
@@ -220,10 +221,10 @@ var errRolloutEnded = errors.New("ended")
 // followRollout watches a rollout until it finishes. It redraws the status view on a terminal and otherwise prints a
 // line per change. An interrupt stops only the watch.
 func (a *app) followRollout(ctx context.Context, s *session, id string) error {
-	var last client.Rollout
+	var last apiv1.Rollout
 	o := client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
 	err := client.Watch(ctx, s.Client, apiPath("rollouts", id), nil, o, func(raw json.RawMessage) error {
-		var r client.Rollout
+		var r apiv1.Rollout
 		if err := decode(raw, &r); err != nil {
 			return err
 		}
@@ -260,7 +261,7 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 }
 
 // renderChanges returns one line per difference between before and r.
-func (a *app) renderChanges(before, r client.Rollout) string {
+func (a *app) renderChanges(before, r apiv1.Rollout) string {
 	var b strings.Builder
 	if line := a.headline(r); before.ID == "" || line != a.headline(before) {
 		fmt.Fprintln(&b, line)
@@ -285,7 +286,7 @@ func decode(raw []byte, v any) error {
 }
 
 // rollouts returns the rollouts visible to the caller, newest first.
-func (s *session) rollouts(ctx context.Context) (all client.Page[fleet.NodeRollout], err error) {
+func (s *session) rollouts(ctx context.Context) (all apiv1.Page[fleet.NodeRollout], err error) {
 	var raw []byte
 	err = s.read(ctx, apiPath("rollouts"), nil, &raw, &all)
 	return all, err
@@ -350,7 +351,7 @@ func (a *app) rolloutNodes() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r client.Rollout) error {
+			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r apiv1.Rollout) error {
 				t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
 				for _, n := range r.NodeUpdates {
 					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, nodeUpdateText(n), a.age(n.Since), n.Reason)
@@ -369,7 +370,7 @@ func (a *app) rolloutEvents() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r client.Rollout) error {
+			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r apiv1.Rollout) error {
 				t := newTable(a.Out, "TIME", "NODE", "STATE", "CAUSE", "DETAIL")
 				for _, e := range r.Events {
 					t.row(e.At.Format(time.RFC3339), e.Node, e.State, e.Cause, e.Detail)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
@@ -103,7 +103,7 @@ func (a *app) ruleShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("rules", args[0]), func(r client.RuleView) error {
+			return get(cmd.Context(), a, s, s.path("rules", args[0]), func(r apiv1.RuleView) error {
 				t := newTable(a.Out)
 				t.row("rule", r.ID)
 				t.row("kind", r.Spec.Kind)
@@ -150,7 +150,7 @@ func (a *app) ruleTest() *cobra.Command {
 		Example: "  fleetctl rule test --url 'https://shop.example.com/?q=1+union+select'\n  fleetctl rule test -f rule.yaml --url https://shop.example.com/ --data @body.json --header 'Content-Type: application/json'",
 	}
 	r := newRuleFlags(cmd)
-	var in client.RuleTest
+	var in apiv1.RuleTest
 	cmd.Flags().StringVar(&in.URL, "url", "", "absolute URL of the request")
 	cmd.Flags().StringVar(&in.Method, "method", "", "request method (default GET, or POST with --data)")
 	headers := cmd.Flags().StringArray("header", nil, "header as 'Name: value'; repeatable")
@@ -181,7 +181,7 @@ func (a *app) ruleTest() *cobra.Command {
 			return err
 		}
 		if in.Spec != nil && isFalsePositiveFix(*in.Spec) {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: *in.Spec}, a.showRuleImpact)
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: *in.Spec}, a.showRuleImpact)
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "test"), in, a.showMatches)
 	}
@@ -200,7 +200,7 @@ func parseHeaders(cmd *cobra.Command, texts []string) (map[string][]string, erro
 	return h, nil
 }
 
-func (a *app) showMatches(p client.Page[client.RuleMatch]) error {
+func (a *app) showMatches(p apiv1.Page[apiv1.RuleMatch]) error {
 	if len(p.Items) == 0 {
 		return a.printLine("no rule matches")
 	}
@@ -366,7 +366,7 @@ func ruleText(s fleet.RuleSpec) string {
 }
 
 // ruleExpiryText formats a rule's expiry time, or returns "" if it has none.
-func ruleExpiryText(r client.RuleView) string {
+func ruleExpiryText(r apiv1.RuleView) string {
 	switch {
 	case r.Expired:
 		return "expired " + r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
@@ -398,10 +398,10 @@ func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) e
 	if !isFalsePositiveFix(spec) || a.isJSON() {
 		return nil
 	}
-	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
+	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: spec}, a.showRuleImpact)
 }
 
-func (a *app) showRuleImpact(t client.RuleImpactResult) error {
+func (a *app) showRuleImpact(t apiv1.RuleImpactResult) error {
 	share := fmt.Sprintf("%d of %d", t.MatchedHits, t.Events)
 	if t.Partial {
 		share += " (the newest)"

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/advice"
@@ -61,7 +62,7 @@ func (a *app) ruleExplain() *cobra.Command {
 	completeFlag(cmd, "host", a.completeHosts)
 	completeFlag(cmd, "source", completeWords("allow", "deny", "gray"))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		in := client.RuleExplain{Source: rules.Source(*source), Client: *from, Limited: *limited}
+		in := apiv1.RuleExplain{Source: rules.Source(*source), Client: *from, Limited: *limited}
 		in.Location.Country = strings.ToUpper(*country)
 		var err error
 		if in.Request, err = r.read(a, cmd); err != nil {
@@ -77,12 +78,12 @@ func (a *app) ruleExplain() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "explain"), in, func(e client.RuleExplanation) error { return a.showExplanation(e, *all) })
+		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "explain"), in, func(e apiv1.RuleExplanation) error { return a.showExplanation(e, *all) })
 	}
 	return cmd
 }
 
-func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
+func (a *app) showExplanation(e apiv1.RuleExplanation, all bool) error {
 	t := newTable(a.Out)
 	outcome := string(e.Outcome)
 	switch {
@@ -134,7 +135,7 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 	return a.printLine("\n%s", e.Note)
 }
 
-func (a *app) showMatchedRules(e client.RuleExplanation) error {
+func (a *app) showMatchedRules(e apiv1.RuleExplanation) error {
 	if len(e.Matches)+len(e.Found) == 0 {
 		return a.printLine("\nno rule matches")
 	}
@@ -198,7 +199,7 @@ func (a *app) showRules(list []rules.ExplainedRule, all bool) error {
 // maxPointsShown is the number of points shown without --all.
 const maxPointsShown = 40
 
-func (a *app) showPoints(e client.RuleExplanation, all bool) error {
+func (a *app) showPoints(e apiv1.RuleExplanation, all bool) error {
 	if err := a.printLine("\nPoints:"); err != nil {
 		return err
 	}
@@ -241,7 +242,7 @@ func (a *app) ruleSuggest() *cobra.Command {
 		if *accept == "" {
 			return get(cmd.Context(), a, s, s.path("rules", "suggestions"), a.showSuggestions)
 		}
-		all, err := client.Get[client.RuleSuggestions](cmd.Context(), s.Client, s.path("rules", "suggestions"), nil)
+		all, err := client.Get[apiv1.RuleSuggestions](cmd.Context(), s.Client, s.path("rules", "suggestions"), nil)
 		if err != nil {
 			return err
 		}
@@ -249,14 +250,14 @@ func (a *app) ruleSuggest() *cobra.Command {
 		if i < 0 {
 			return fleet.NewError(fleet.ErrNotFound, "accept", "%s is no longer suggested: it was already accepted or its evidence changed; see 'fleetctl rule suggest'", *accept)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), client.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, func(r fleet.Rule) error {
+		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, func(r fleet.Rule) error {
 			return a.printLine("rule %s added; follow the deployment with 'fleetctl ruleset status --wait', or undo with 'fleetctl rule delete %s'", r.ID, r.ID)
 		})
 	}
 	return cmd
 }
 
-func (a *app) showSuggestions(all client.RuleSuggestions) error {
+func (a *app) showSuggestions(all apiv1.RuleSuggestions) error {
 	qualifier := ""
 	if all.Partial {
 		qualifier = " (the newest)"

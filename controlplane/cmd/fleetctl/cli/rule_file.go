@@ -11,6 +11,7 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -18,7 +19,7 @@ import (
 
 // rulesFile is the file format of "rule export" and "rule import".
 type rulesFile struct {
-	Rules []client.RuleEntry `yaml:"rules"`
+	Rules []apiv1.RuleEntry `yaml:"rules"`
 }
 
 func (f rulesFile) validate() error {
@@ -57,11 +58,11 @@ func (a *app) ruleUpdate() *cobra.Command {
 		}
 		path := s.path("rules", args[0])
 		var before []byte
-		var read client.RuleView
+		var read apiv1.RuleView
 		if err := s.read(cmd.Context(), path, nil, &before, &read); err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPut, path, nil, client.RuleUpdate{Spec: *spec}, client.IfMatch(read))
+		raw, err := s.Raw(cmd.Context(), http.MethodPut, path, nil, apiv1.RuleUpdate{Spec: *spec}, client.IfMatch(read))
 		if err != nil {
 			return s.explainConflict(cmd.Context(), path, before, err)
 		}
@@ -84,7 +85,7 @@ func (a *app) ruleExport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			file := rulesFile{Rules: []client.RuleEntry{}}
+			file := rulesFile{Rules: []apiv1.RuleEntry{}}
 			var items [][]byte
 			err = listing{path: s.path("rules"), cursor: "cursor"}.each(cmd.Context(), s, func(page []json.RawMessage) error {
 				for _, item := range page {
@@ -92,7 +93,7 @@ func (a *app) ruleExport() *cobra.Command {
 					if err := json.Unmarshal(item, &r); err != nil {
 						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 					}
-					file.Rules = append(file.Rules, client.RuleEntry{ID: r.ID, RuleSpec: r.Spec})
+					file.Rules = append(file.Rules, apiv1.RuleEntry{ID: r.ID, RuleSpec: r.Spec})
 					items = append(items, item)
 				}
 				return nil
@@ -175,13 +176,13 @@ func (a *app) ruleImport() *cobra.Command {
 				return err
 			}
 		}
-		in := client.RuleImport{Rules: f.Rules, Prune: *prune, DryRun: *dry}
+		in := apiv1.RuleImport{Rules: f.Rules, Prune: *prune, DryRun: *dry}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, a.showImported)
 	}
 	return cmd
 }
 
-func (a *app) showImported(r client.RuleImportResult) error {
+func (a *app) showImported(r apiv1.RuleImportResult) error {
 	for _, c := range []struct {
 		sign string
 		ids  []fleet.RuleID
@@ -217,10 +218,10 @@ func (a *app) modeTenant() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			entry := client.RuleEntry{RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: m, Comment: "tenant default mode"}}
+			entry := apiv1.RuleEntry{RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: m, Comment: "tenant default mode"}}
 			err = listing{path: s.path("rules"), cursor: "cursor"}.each(cmd.Context(), s, func(page []json.RawMessage) error {
 				for _, item := range page {
-					var r client.RuleView
+					var r apiv1.RuleView
 					if err := json.Unmarshal(item, &r); err != nil {
 						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 					}
@@ -234,8 +235,8 @@ func (a *app) modeTenant() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			in := client.RuleImport{Rules: []client.RuleEntry{entry}}
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(client.RuleImportResult) error {
+			in := apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry}}
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(apiv1.RuleImportResult) error {
 				return a.printLine("tenant default mode set to %s; it applies to hosts in mode inherit", m)
 			})
 		},

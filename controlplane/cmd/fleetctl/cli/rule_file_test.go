@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -19,7 +19,7 @@ func FuzzRulesYAMLRoundTrip(f *testing.F) {
 		text = strings.ToValidUTF8(text, "") // rules arrive as JSON, so they are valid UTF-8
 		var want, got rulesFile
 		for _, kind := range fleet.RuleKinds {
-			want.Rules = append(want.Rules, client.RuleEntry{ID: "0123", RuleSpec: fleet.RuleSpec{
+			want.Rules = append(want.Rules, apiv1.RuleEntry{ID: "0123", RuleSpec: fleet.RuleSpec{
 				Kind: kind, Conditions: []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "path[0]", Value: text}}, Point: fleet.Point{{"get", text}, {"array", "0"}},
 				Pattern: text, AttackType: fleet.AttackXSS, Experimental: true, AttackTypes: fleet.AttackTypes, Rules: []string{"942100"}, Mode: fleet.ModeOff,
 				Header: "X-A", Value: text, Page: &fleet.BlockPage{ContentType: "text/html", Status: 451, Body: text}, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 2, Status: 429},

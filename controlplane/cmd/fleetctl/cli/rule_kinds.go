@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
@@ -62,7 +62,7 @@ func (a *app) addRule(cmd *cobra.Command, noun, id string, spec fleet.RuleSpec) 
 	if err != nil {
 		return err
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), client.RuleCreate{ID: fleet.RuleID(id), Spec: spec}, func(r fleet.Rule) error {
+	return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{ID: fleet.RuleID(id), Spec: spec}, func(r fleet.Rule) error {
 		if err := a.printLine("%s %s added; follow the deployment with 'fleetctl ruleset status --wait'", noun, r.ID); err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (a *app) listRules(cmd *cobra.Command, kind fleet.RuleKind) error {
 		l.query = url.Values{"kind": {string(kind)}}
 	}
 	header := []string{"RULE", "KIND", "DEFINITION", "POINT", "CONDITIONS", "EXPIRES", "COMMENT", "AGE"}
-	return printList(cmd.Context(), a, s, l, header, func(r client.RuleView) []any {
+	return printList(cmd.Context(), a, s, l, header, func(r apiv1.RuleView) []any {
 		return []any{r.ID, r.Spec.Kind, ruleText(r.Spec), pointText(r.Spec.Point), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment, a.age(r.CreatedAt)}
 	})
 }

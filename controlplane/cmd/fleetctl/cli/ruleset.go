@@ -19,6 +19,7 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
@@ -49,9 +50,9 @@ func (a *app) rulesetStatus() *cobra.Command {
 			return err
 		}
 		var raw []byte
-		var r client.RulesetStatus
+		var r apiv1.RulesetStatus
 		poll := func(ctx context.Context) (bool, string, error) {
-			r = client.RulesetStatus{} // do not carry over fields that this response omits
+			r = apiv1.RulesetStatus{} // do not carry over fields that this response omits
 			err := s.read(ctx, s.path("ruleset", "status"), url.Values{"kind": {*kind}}, &raw, &r)
 			return err == nil && (isLive(r) || isBlocked(r)), receiptText(r), err
 		}
@@ -78,15 +79,15 @@ func (a *app) rulesetStatus() *cobra.Command {
 }
 
 // isLive reports whether there is at least one node and all nodes run the change.
-func isLive(r client.RulesetStatus) bool { return r.Nodes > 0 && r.Live == r.Nodes }
+func isLive(r apiv1.RulesetStatus) bool { return r.Nodes > 0 && r.Live == r.Nodes }
 
 // isBlocked reports whether the change was stopped or is quarantined.
-func isBlocked(r client.RulesetStatus) bool {
+func isBlocked(r apiv1.RulesetStatus) bool {
 	return r.Change != nil && (r.Change.State == fleet.RolloutStopped || r.Change.Quarantine != nil)
 }
 
 // receiptText summarizes the convergence receipt in one line.
-func receiptText(r client.RulesetStatus) string {
+func receiptText(r apiv1.RulesetStatus) string {
 	line := fmt.Sprintf("generation %d live on %d/%d nodes", r.Version.Generation, r.Live, r.Nodes)
 	if r.Live > 0 {
 		line += fmt.Sprintf(", p50 %.1f s, p99 %.1f s", r.P50, r.P99)
@@ -97,7 +98,7 @@ func receiptText(r client.RulesetStatus) string {
 	return line
 }
 
-func (a *app) showReceipt(r client.RulesetStatus) error {
+func (a *app) showReceipt(r apiv1.RulesetStatus) error {
 	if err := a.printLine("%s", receiptText(r)); err != nil || len(r.Waiting) == 0 {
 		return err
 	}
@@ -119,7 +120,7 @@ func (a *app) rulesetHistory() *cobra.Command {
 				return err
 			}
 			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v client.RulesetVersion) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v apiv1.RulesetVersion) []any {
 				return []any{v.Version, a.age(v.Time), v.Actor, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
 			})
 		},
@@ -139,7 +140,7 @@ func summarizeRuleIDs(ids []fleet.RuleID) string {
 }
 
 // rulesAt returns the tenant's rules at a version.
-func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap client.RulesetSnapshot, err error) {
+func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap apiv1.RulesetSnapshot, err error) {
 	if _, err := strconv.ParseUint(version, 10, 64); err != nil {
 		return nil, snap, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'", version)
 	}
@@ -187,7 +188,7 @@ func (a *app) rulesetDiff() *cobra.Command {
 			}
 			removed, added := subtractRules(before.Rules, after.Rules), subtractRules(after.Rules, before.Rules)
 			if a.isJSON() {
-				return a.printValue(map[string][]client.RuleEntry{"before": removed, "after": added})
+				return a.printValue(map[string][]apiv1.RuleEntry{"before": removed, "after": added})
 			}
 			if len(removed)+len(added) == 0 {
 				return a.printLine("no differences")
@@ -201,12 +202,12 @@ func (a *app) rulesetDiff() *cobra.Command {
 }
 
 // subtractRules returns the rules that have no identical entry in others.
-func subtractRules(rules, others []client.RuleEntry) []client.RuleEntry {
-	known := map[fleet.RuleID]client.RuleEntry{}
+func subtractRules(rules, others []apiv1.RuleEntry) []apiv1.RuleEntry {
+	known := map[fleet.RuleID]apiv1.RuleEntry{}
 	for _, r := range others {
 		known[r.ID] = r
 	}
-	out := []client.RuleEntry{}
+	out := []apiv1.RuleEntry{}
 	for _, r := range rules {
 		if o, ok := known[r.ID]; !ok || !reflect.DeepEqual(o, r) {
 			out = append(out, r)
@@ -215,7 +216,7 @@ func subtractRules(rules, others []client.RuleEntry) []client.RuleEntry {
 	return out
 }
 
-func (a *app) printRuleDiff(sign string, rules []client.RuleEntry) error {
+func (a *app) printRuleDiff(sign string, rules []apiv1.RuleEntry) error {
 	for _, r := range rules {
 		b, err := yaml.Marshal(r)
 		if err != nil {
@@ -253,7 +254,7 @@ func (a *app) rulesetRestore() *cobra.Command {
 				return err
 			}
 		}
-		in := client.RuleImport{Rules: snap.Rules, Prune: true, DryRun: *dry}
+		in := apiv1.RuleImport{Rules: snap.Rules, Prune: true, DryRun: *dry}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, a.showImported)
 	}
 	return cmd
@@ -383,7 +384,7 @@ func (a *app) rulesetList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r client.ManagedRelease) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r apiv1.ManagedRelease) []any {
 				withdrawn := ""
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason

@@ -19,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
@@ -141,7 +142,7 @@ func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 		return nil, err
 	}
 	if s.tenant == "" {
-		who, err := client.Get[client.Whoami](cmd.Context(), s.Client, "/v1/whoami", nil)
+		who, err := client.Get[apiv1.Whoami](cmd.Context(), s.Client, "/v1/whoami", nil)
 		if err != nil {
 			return nil, err
 		}
@@ -244,7 +245,7 @@ func (a *app) deleteIfUnchanged(ctx context.Context, s *session, path string, qu
 
 // explainConflict adds the concurrent modification to a revision conflict error. It returns other errors unchanged.
 func (s *session) explainConflict(ctx context.Context, path string, before []byte, err error) error {
-	var p *client.Problem
+	var p *apiv1.Problem
 	if !errors.Is(err, fleet.ErrChanged) || !errors.As(err, &p) {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -25,7 +26,7 @@ func (a *app) tenantAdd() *cobra.Command {
 		Use: "add ID", Short: "Create a tenant", Args: exactArgs("ID"),
 		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
-	var in client.TenantCreate
+	var in apiv1.TenantCreate
 	f := cmd.Flags()
 	f.StringVar(&in.Name, "name", "", "display name")
 	f.StringVar((*string)(&in.Form), "form", "", "security_edge (default), hybrid or on_premise; must be the form of the group")
@@ -147,7 +148,7 @@ func (a *app) tenantUpdate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var in client.TenantUpdate
+		var in apiv1.TenantUpdate
 		if cmd.Flags().Changed("name") {
 			in.Name = name
 		}
@@ -160,7 +161,7 @@ func (a *app) tenantUpdate() *cobra.Command {
 		if cmd.Flags().Changed("group") {
 			in.Group = (*fleet.GroupName)(group)
 		}
-		if in == (client.TenantUpdate{}) && len(add)+len(addTargets) == 0 && !*clearOrigins && !*clearTargets {
+		if in == (apiv1.TenantUpdate{}) && len(add)+len(addTargets) == 0 && !*clearOrigins && !*clearTargets {
 			return usagef(cmd, "nothing to change: specify --name, --form, --group, --allow-origin, --allow-target, "+
 				"--clear-allowed-origins, --clear-allowed-targets or --event-days")
 		}
@@ -294,12 +295,12 @@ func (a *app) tenantDataManifest() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m client.DataManifest) error { return a.showDataManifest(m, *fields) })
+		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m apiv1.DataManifest) error { return a.showDataManifest(m, *fields) })
 	}
 	return cmd
 }
 
-func (a *app) showDataManifest(m client.DataManifest, fields bool) error {
+func (a *app) showDataManifest(m apiv1.DataManifest, fields bool) error {
 	t := newTable(a.Out, "DATA", "DESTINATION", "WHEN", "VOLUME", "REQUEST FIELDS")
 	for _, c := range m.Classes {
 		var requestFields []string

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -19,7 +20,7 @@ func (a *app) tokenCreate() *cobra.Command {
 		Long:    "Create an API token. The token is shown only once and is the only text written to standard output.\nOnly its hash is stored.",
 		Example: "  fleetctl token create --tenant acme --comment 'deploy pipeline' > token\n  fleetctl token create --operator --comment backup\n  fleetctl token create --user alice --scope hosts:read --ttl 30d > token",
 	}
-	var in client.TokenCreate
+	var in apiv1.TokenCreate
 	cmd.Flags().StringVar(&in.Comment, "comment", "", "description of the token")
 	cmd.Flags().StringVar(&in.User, "user", "", "create a personal token for this user of the tenant or vendor")
 	scope := permissionsFlag(cmd, "scope", "restrict the token to this permission; repeatable (see 'fleetctl role list')")
@@ -45,7 +46,7 @@ func (a *app) tokenCreate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, in, func(t client.TokenCreated) error {
+		return call(cmd.Context(), a, s, http.MethodPost, path, in, func(t apiv1.TokenCreated) error {
 			owner := "for an operator"
 			if t.Role == fleet.RoleTenant {
 				owner = "for tenant " + string(t.Tenant)
@@ -82,7 +83,7 @@ func (a *app) operatorWithoutTenant(cmd *cobra.Command) (bool, error) {
 	if err != nil || s.tenant != "" {
 		return false, err
 	}
-	who, err := client.Get[client.Whoami](cmd.Context(), s.Client, apiPath("whoami"), nil)
+	who, err := client.Get[apiv1.Whoami](cmd.Context(), s.Client, apiPath("whoami"), nil)
 	return who.Token.Role == fleet.RoleOperator, err
 }
 
@@ -117,7 +118,7 @@ func (a *app) tokenRotate() *cobra.Command {
 	}
 	ttl := cmd.Flags().String("ttl", "", "lifetime of the new token, such as 30d (default: same as the old token)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		var in client.TokenRotate
+		var in apiv1.TokenRotate
 		if *ttl != "" {
 			d, err := parseLifetime(*ttl)
 			if err != nil || d <= 0 {
@@ -129,7 +130,7 @@ func (a *app) tokenRotate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("whoami", "rotate"), in, func(t client.TokenCreated) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("whoami", "rotate"), in, func(t apiv1.TokenCreated) error {
 			a.notef("token %s replaces the old token; it is shown only once", t.ID)
 			return a.printLine("%s", t.Secret)
 		}, client.NoRetry()) // the response contains a secret, and a retry would use the revoked token
@@ -146,7 +147,7 @@ func (a *app) tokenRevoke() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodDelete, path, nil, func(e client.Settled) error {
+			return call(cmd.Context(), a, s, http.MethodDelete, path, nil, func(e apiv1.Settled) error {
 				return a.printConfirmations(e, "token "+args[0]+" revoked")
 			})
 		},

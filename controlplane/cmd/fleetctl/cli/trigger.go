@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -62,7 +62,7 @@ func (a *app) triggerAdd() *cobra.Command {
 	spec := triggerFlags(cmd)
 	id := cmd.Flags().String("id", "", "trigger ID (default: generated)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		in := client.TriggerCreate{ID: fleet.TriggerID(*id), Spec: spec()}
+		in := apiv1.TriggerCreate{ID: fleet.TriggerID(*id), Spec: spec()}
 		if in.Spec.List == "" && !in.Spec.Notify {
 			return usagef(cmd, "specify an action: --list gray, --list deny or --notify")
 		}
@@ -136,7 +136,7 @@ func (a *app) triggerTest() *cobra.Command {
 	}
 	spec := triggerFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		in := client.TriggerTest{Spec: spec()}
+		in := apiv1.TriggerTest{Spec: spec()}
 		if in.Spec.List == "" {
 			in.Spec.Notify = true
 		}
@@ -147,7 +147,7 @@ func (a *app) triggerTest() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers", "test"), in, func(p client.Page[client.TriggerHit]) error {
+		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers", "test"), in, func(p apiv1.Page[apiv1.TriggerHit]) error {
 			if len(p.Items) == 0 {
 				return a.printLine("no address matches")
 			}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -31,7 +31,7 @@ func (a *app) userAdd() *cobra.Command {
 		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"),
 		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add carol --tenant acme --role analyst",
 	}
-	in := client.UserCreate{}
+	in := apiv1.UserCreate{}
 	roles := rolesFlag(cmd)
 	cmd.Flags().StringVar(&in.Name, "name", "", "full name")
 	cmd.Flags().StringVar(&in.Email, "email", "", "email address")
@@ -178,7 +178,7 @@ func (a *app) userSetRoles() *cobra.Command {
 			return err
 		}
 		names := roleNames(*roles)
-		return patchObject(cmd.Context(), a, s, path, func(fleet.User) any { return client.UserUpdate{Roles: &names} }, func(u fleet.User) error {
+		return patchObject(cmd.Context(), a, s, path, func(fleet.User) any { return apiv1.UserUpdate{Roles: &names} }, func(u fleet.User) error {
 			return a.printLine("user %s has the roles %s", u.ID, joinCompact(u.Spec.Roles))
 		})
 	}
@@ -214,7 +214,7 @@ func (a *app) switchUser(cmd *cobra.Command, verb, done string) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(u client.UserRevoked) error {
+		return printResponse(a, raw, func(u apiv1.UserRevoked) error {
 			return a.printConfirmations(u.Settled, "user "+string(u.ID)+" "+done)
 		})
 	}
@@ -222,7 +222,7 @@ func (a *app) switchUser(cmd *cobra.Command, verb, done string) *cobra.Command {
 }
 
 // printConfirmations prints the message done and which members confirmed the change.
-func (a *app) printConfirmations(s client.Settled, done string) error {
+func (a *app) printConfirmations(s apiv1.Settled, done string) error {
 	if err := a.printLine("%s; confirmed by: %s", done, joinComma(s.Confirmed)); err != nil {
 		return err
 	}
@@ -250,7 +250,7 @@ func (a *app) userDelete() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(e client.Settled) error { return a.printConfirmations(e, "user "+args[0]+" deleted") })
+		return printResponse(a, raw, func(e apiv1.Settled) error { return a.printConfirmations(e, "user "+args[0]+" deleted") })
 	}
 	return cmd
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -109,8 +110,8 @@ func (a *app) hostWait() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		active := func(h client.HostView) bool { return h.Observed.Status == fleet.StatusActive }
-		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h client.HostView) error {
+		active := func(h apiv1.HostView) bool { return h.Observed.Status == fleet.StatusActive }
+		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h apiv1.HostView) error {
 			return a.printLine("host %s is active", h.Name)
 		})
 	}
@@ -140,7 +141,7 @@ func (a *app) hostCheck() *cobra.Command {
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "maximum time to wait")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*wait {
-			return a.callHost(cmd, http.MethodPost, args[0], func(h client.HostView) error {
+			return a.callHost(cmd, http.MethodPost, args[0], func(h apiv1.HostView) error {
 				return a.printLine("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", h.Name)
 			}, "check")
 		}
@@ -152,12 +153,12 @@ func (a *app) hostCheck() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var before client.HostView
+		var before apiv1.HostView
 		if err := s.Do(cmd.Context(), http.MethodPost, path+"/check", nil, nil, &before); err != nil {
 			return err
 		}
 		// Every check updates NextCheck.
-		checked := func(h client.HostView) bool {
+		checked := func(h apiv1.HostView) bool {
 			return !h.Observed.Routing.NextCheck.Equal(before.Observed.Routing.NextCheck)
 		}
 		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("the DNS of %s was not checked", name), checked, a.showHost)
@@ -166,10 +167,10 @@ func (a *app) hostCheck() *cobra.Command {
 }
 
 // awaitHost polls a host until done returns true, then prints it.
-func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout time.Duration, timeoutMsg string, done func(client.HostView) bool, show func(client.HostView) error) error {
+func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout time.Duration, timeoutMsg string, done func(apiv1.HostView) bool, show func(apiv1.HostView) error) error {
 	var raw []byte
 	err := a.wait(ctx, timeout, timeoutMsg, func(ctx context.Context) (bool, string, error) {
-		var h client.HostView
+		var h apiv1.HostView
 		if err := s.read(ctx, path, nil, &raw, &h); err != nil {
 			return false, "", err
 		}

@@ -1,4 +1,6 @@
-package client
+// Package apiv1 defines the request and response bodies of version 1 of the HTTP API. The server and the Go client
+// share these types. Stored objects, such as tenants and hosts, are defined in package fleet.
+package apiv1
 
 import (
 	"net/netip"

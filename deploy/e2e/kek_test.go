@@ -273,7 +273,7 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 	if r := m1.fleetctl("cluster", "kek", "rotate"); r.code != fleet.ExitConflict {
 		t.Errorf("rotate to the active key: %d %s", r.code, r.stderr)
 	}
-	for word, args := range map[string][]string{"never dropped": {both[1], "--yes"}, "holds no key": {both[0], "--yes"}, "say --yes": {both[1]}} {
+	for word, args := range map[string][]string{"cannot be dropped": {both[1], "--yes"}, "does not contain key": {both[0], "--yes"}, "say --yes": {both[1]}} {
 		r := run(t, "controlplane", nil, append([]string{"kek", "drop", "--file", m1.kek}, args...)...)
 		if r.code == fleet.ExitOK || !strings.Contains(r.stderr, word) || !slices.Equal(kek("list"), both[1:]) {
 			t.Errorf("drop %q: %d %s", args, r.code, r.stderr)

@@ -307,7 +307,7 @@ func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
 	await(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
 	c.must("rule", "add", "--tenant", "red", "--kind", "vpatch", "--pattern", "second")
 	await(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
-	const reason = "it has settings that the node, of release dev, does not know: upgrade it to release dev or a newer one"
+	const reason = "the bundle has settings that node release dev does not support: upgrade it to release dev or a newer one"
 	await(t, "the status explains why the old node is behind", status("red", reason))
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
 		t.Errorf("node show output: %s", r.stdout)

@@ -36,7 +36,7 @@ func TestRunbook(t *testing.T) {
 	l.skip(chapterDrills)  // see TestDrills_LoseNoWrites
 	l.skip(chapterKEKGone) // see TestKEK_FileMissing
 	l.checkAllExecuted()
-	if strings.Contains(l.edge.log.String(), "assignment refused") {
+	if log := l.edge.log.String(); strings.Contains(log, "rejected assignment") || strings.Contains(log, "rejected stale assignment") {
 		t.Error("the node rejected an assignment")
 	}
 }

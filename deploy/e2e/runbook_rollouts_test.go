@@ -40,7 +40,7 @@ func (l *runbookEnv) rollouts() {
 	if res := r.tryRun("fleetctl rollout status -w"); res.code != fleet.ExitRolledBack {
 		l.t.Errorf("exit code %d: %s%s", res.code, res.stdout, res.stderr)
 	}
-	r.expectContains(r.mustRun("fleetctl rollout events"), "canary_failed", "this host takes no releases")
+	r.expectContains(r.mustRun("fleetctl rollout events"), "canary_failed", "this node cannot install releases")
 	r.expectContains(r.mustRun("fleetctl rollout nodes"), "nacked")
 	for _, command := range []string{
 		"fleetctl rollout pause --reason 'the shop is slow'", "fleetctl rollout resume", "fleetctl rollout promote --reason 'no traffic at night'",

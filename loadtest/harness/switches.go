@@ -59,7 +59,7 @@ func parseSwitches(id fleet.NodeID, log string) (out []Switch, err error) {
 			}
 		case msg == "worker started" && !pending.Assigned.IsZero() && has("release="+pending.Release):
 			out = append(out, pending)
-		case msg == "release is kept", msg == "the release before comes back",
+		case msg == "release committed", msg == "rolling back to the previous release",
 			msg == "release" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
 			for i := first; i < len(out); i++ {
 				if out[i].Done.IsZero() {

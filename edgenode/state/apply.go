@@ -22,9 +22,9 @@ const maxReason = 512
 // temporary unless they wrap fleet.ErrTooLarge.
 type Fetch func(ctx context.Context, d fleet.Digest) ([]byte, error)
 
-// Apply applies the manifests in set, in the order of fleet.ManifestKinds, and returns an ACK or NACK for each. A manifest
-// whose blobs or group key are currently unavailable is omitted from the result and retried when it is offered again. A
-// rejected manifest does not affect what is served. Apply is idempotent.
+// Apply applies the manifests in set, in the order of fleet.ManifestKinds, and returns an ACK or NACK for each. A
+// manifest whose blobs or group key are currently unavailable is omitted from the result and retried when it is offered
+// again. A rejected manifest does not affect what is served. Apply is idempotent.
 func (s *Store) Apply(ctx context.Context, set fleet.ManifestSet, fetch Fetch) []fleet.ManifestReport {
 	ctx, done, ok := s.writeLock.acquire(ctx)
 	if !ok {

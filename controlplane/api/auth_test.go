@@ -135,9 +135,9 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 				}
 				return a
 			}
-			for who, a := range map[string]testClient{"nobody": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator)} {
+			for who, a := range map[string]testClient{"anonymous": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator)} {
 				want := 403
-				if who == "nobody" {
+				if who == "anonymous" {
 					want = 401
 				}
 				for _, call := range []struct {

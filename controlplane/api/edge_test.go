@@ -158,7 +158,7 @@ func TestRenew_CloneLocksNode(t *testing.T) {
 	r, key := renewal(t, original, "n1")
 	original = renewed(t, f.at(0, "").call("POST", "/v1/edge/renew", r), key)
 	r, _ = renewal(t, stolen, "n1")
-	if got := f.at(1, "").call("POST", "/v1/edge/renew", r).want(403); !strings.Contains(got.Detail, "fleetctl node unlock n1") || !strings.Contains(got.Detail, "key that was replaced") {
+	if got := f.at(1, "").call("POST", "/v1/edge/renew", r).want(403); !strings.Contains(got.Detail, "fleetctl node unlock n1") || !strings.Contains(got.Detail, "superseded key") {
 		t.Errorf("got %s", got.body)
 	}
 	entries := f.audit()

@@ -115,7 +115,7 @@ func (r *replica) Propose(_ context.Context, h command.Header, b command.Body) (
 		}
 	}
 	if r.log.leader != r.id {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "", "%s does not lead", r.id)
+		return nil, fleet.NewError(fleet.ErrUnavailable, "", "%s is not the leader", r.id)
 	}
 	return r.log.propose(h, b)
 }
@@ -346,7 +346,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // drills are disabled on m3
 		PointsToEdge: func(context.Context, fleet.Host) (bool, error) {
 			if f.pointingErr.Load() {
-				return false, errors.New("no answer")
+				return false, errors.New("lookup timed out")
 			}
 			return f.pointing.Load(), nil
 		},

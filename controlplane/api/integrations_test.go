@@ -64,8 +64,8 @@ func TestIntegration_RejectsForbiddenReceivers(t *testing.T) {
 		return red.call("POST", "/v1/tenants/red/integrations", apiv1.IntegrationCreate{ID: "siem", URL: url})
 	}
 	for url, want := range map[string]string{
-		"https://127.0.0.1:8443": "--allow-target", "https://169.254.169.254/": "never allowed", "http://203.0.113.9": "use https", "telegram://token@telegram": "cannot be sent",
-		"otlp+http://[::1]:4318": "--allow-target", "generic://10.0.0.1": "cannot be sent", "syslog+tls://10.1.1.1": "--allow-target",
+		"https://127.0.0.1:8443": "--allow-target", "https://169.254.169.254/": "never allowed", "http://203.0.113.9": "use https", "telegram://token@telegram": "unsupported URL scheme",
+		"otlp+http://[::1]:4318": "--allow-target", "generic://10.0.0.1": "unsupported URL scheme", "syslog+tls://10.1.1.1": "--allow-target",
 	} {
 		if a := create(url).want(422); !strings.Contains(a.Detail, want) {
 			t.Errorf("%s: %s", url, a.body)

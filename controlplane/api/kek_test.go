@@ -26,7 +26,7 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 		case "m2":
 			return []string{old}, nil
 		case "m3":
-			return nil, errors.New("m3 does not answer")
+			return nil, errors.New("m3 is unreachable")
 		}
 		return f.kek.Names(), nil
 	})
@@ -36,7 +36,7 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	}
 	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		if id == "m3" {
-			return nil, errors.New("m3 does not answer")
+			return nil, errors.New("m3 is unreachable")
 		}
 		return f.kek.Names(), nil
 	})
@@ -49,7 +49,7 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
 	want := apiv1.KEKStatus{ActiveKey: old, Needed: []string{}, Members: []apiv1.KEKMember{
-		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 does not answer"},
+		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 is unreachable"},
 	}}
 	if diff := cmp.Diff(want, s); diff != "" {
 		t.Error(diff)

@@ -188,9 +188,9 @@ func TestOpenAPI_Schemas(t *testing.T) {
 		of, property, is string
 	}{
 		{"NodeIdentity", "hpke", "string base64"},
-		{"SignedHead", "signature", "string base64"},
+		{"SignedManifest", "signature", "string base64"},
 		{"Cluster", "manifest_keys", "list of string base64"},
-		{"EnrolRequest", "addresses", "list of string ip"},
+		{"EnrollRequest", "addresses", "list of string ip"},
 		{"TenantSpec", "allowed_origins", "list of string"},
 		{"AuditEntry", "time", "string date-time"},
 		{"Event", "client_port", "integer int32"},

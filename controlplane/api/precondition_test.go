@@ -77,7 +77,7 @@ func TestPrecondition_IfMatch(t *testing.T) {
 				t.Errorf("%s: %s", what, p.body)
 			}
 		}
-		if p := op.with("If-Match", `"1"`).call(test.method, test.path, test.body).want(412); p.Kind != "changed" || !strings.Contains(p.Detail, "read it again") {
+		if p := op.with("If-Match", `"1"`).call(test.method, test.path, test.body).want(412); p.Kind != "changed" || !strings.Contains(p.Detail, "reload it and retry") {
 			t.Errorf("%s: %s", what, p.body)
 		}
 		if diff := cmp.Diff(string(read.body), string(op.call("GET", test.path, nil).body)); diff != "" {
@@ -106,7 +106,7 @@ func TestPrecondition_Put(t *testing.T) {
 	op.with("If-None-Match", `"1"`).call("PUT", path, body).want(422)
 	op.with("If-None-Match", "*").with("If-Match", "*").call("PUT", path, body).want(422)
 	created := op.with("If-None-Match", "*").call("PUT", path, body).want(200)
-	if p := op.with("If-None-Match", "*").call("PUT", path, body).want(409); !strings.Contains(p.Detail, "exists already") {
+	if p := op.with("If-None-Match", "*").call("PUT", path, body).want(409); !strings.Contains(p.Detail, "already exists") {
 		t.Errorf("got %s", p.body)
 	}
 	op.with("If-Match", created.header.Get("ETag")).call("PUT", path, `{"form":"on_premise"}`).want(200)

@@ -59,12 +59,12 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	one := repository(t, online, "1.0.0")
 	unsigned, err := one.Withdraw("1.0.0", time.Now().AddDate(1, 0, 0))
 	must(t, err)
-	if got := op.call("POST", "/v1/releases", unsigned).want(403); !strings.Contains(got.Detail, "too few of the keys") {
+	if got := op.call("POST", "/v1/releases", unsigned).want(403); !strings.Contains(got.Detail, "too few authorized signatures") {
 		t.Errorf("got %s", got.Detail)
 	}
 	other := online
 	other.Key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
-	if got := op.call("POST", "/v1/releases", repository(t, other, "1.0.0")).want(403); !strings.Contains(got.Detail, "names no online key") {
+	if got := op.call("POST", "/v1/releases", repository(t, other, "1.0.0")).want(403); !strings.Contains(got.Detail, "lists no online key") {
 		t.Errorf("got %s", got.Detail)
 	}
 	op.call("POST", "/v1/releases", one).want(200)
@@ -116,10 +116,10 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	one := repository(t, online, "1.0.0")
 	two := addRelease(t, one, "1.1.0")
 	op.call("POST", "/v1/releases", two).want(200)
-	if got := op.call("POST", "/v1/releases", one).want(409); !strings.Contains(got.Detail, "older than what is published") {
+	if got := op.call("POST", "/v1/releases", one).want(409); !strings.Contains(got.Detail, "older than the published repository") {
 		t.Errorf("got %s", got.Detail)
 	}
-	if got := op.call("POST", "/v1/releases", addRelease(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail, "another list meanwhile") {
+	if got := op.call("POST", "/v1/releases", addRelease(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail, "published concurrently") {
 		t.Errorf("got %s", got.Detail)
 	}
 	op.call("POST", "/v1/releases", two).want(200)

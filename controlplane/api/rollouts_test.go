@@ -315,7 +315,7 @@ func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
 	req := enrollment(t, token.Secret)
 	for _, req.Software = range []string{"1.0.0", "v0.9.0"} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail, "too old: support for 1.0.0 ended on") {
 			t.Errorf("%s: %s", req.Software, got.Detail)
 		}
 	}

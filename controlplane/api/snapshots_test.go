@@ -163,12 +163,12 @@ func TestRestore_Rejections(t *testing.T) {
 		"without a statement":          {file, digestOf(file), "", 422, "--recovery-key"},
 		"foreign statement":            {file, digestOf(file), other.statement(2), 403, "not signed by the recovery key"},
 		"with the running incarnation": {file, digestOf(file), f.statement(2)[:len(f.statement(2))-8], 422, ""},
-		"corrupt snapshot":             {corrupt, digestOf(corrupt), f.statement(2), 422, "damaged"},
-		"truncated snapshot":           {file[:len(file)/2], digestOf(file[:len(file)/2]), f.statement(2), 422, "cut off"},
-		"no snapshot":                  {[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "no snapshot"},
+		"corrupt snapshot":             {corrupt, digestOf(corrupt), f.statement(2), 422, "corrupt"},
+		"truncated snapshot":           {file[:len(file)/2], digestOf(file[:len(file)/2]), f.statement(2), 422, "truncated"},
+		"no snapshot":                  {[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "not a snapshot"},
 		"another cluster":              {foreign, digestOf(foreign), f.statement(2), 403, "key-encryption key"},
 		"another KEK":                  {sameNameOtherKEK, digestOf(sameNameOtherKEK), f.statement(2), 403, "from escrow"},
-		"empty body":                   {nil, digestOf(nil), f.statement(2), 422, "no snapshot"},
+		"empty body":                   {nil, digestOf(nil), f.statement(2), 422, "not a snapshot"},
 	} {
 		status, body := f.op().restore(bytes.NewReader(tt.file), tt.digest, tt.statement)
 		if status != tt.status || !strings.Contains(string(body), tt.want) {

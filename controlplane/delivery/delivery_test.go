@@ -123,11 +123,11 @@ func TestSend_Outcomes(t *testing.T) {
 			server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Location", test.header)
 				w.WriteHeader(test.status)
-				_, _ = io.WriteString(w, strings.Repeat("do not believe me ", 20)) // 204 has no body
+				_, _ = io.WriteString(w, strings.Repeat("untrusted response ", 20)) // 204 has no body
 			}))
 			defer server.Close()
 			out := delivery.Send(t.Context(), receiver(server.URL, server), delivery.Batch{ID: "m", Events: events(1)}, time.Now())
-			if !strings.Contains(out.Reason, test.want.Reason) || strings.Contains(out.Reason, "believe") {
+			if !strings.Contains(out.Reason, test.want.Reason) || strings.Contains(out.Reason, "untrusted") {
 				t.Errorf("reason %q", out.Reason)
 			}
 			if out.Reason = test.want.Reason; out != test.want {

@@ -153,7 +153,7 @@ func TestLoop_SkipsRejectedEvent(t *testing.T) {
 		bad := ids[17]
 		w.setResponder(func(_ string, b delivery.Batch) delivery.Outcome {
 			if slices.ContainsFunc(b.Events, func(e fleet.Event) bool { return e.ID == bad }) {
-				return delivery.Outcome{Status: 422, Reason: "it refused the events"}
+				return delivery.Outcome{Status: 422, Reason: "the receiver rejected the events"}
 			}
 			return delivery.Outcome{OK: true, Status: 200}
 		})
@@ -178,7 +178,7 @@ func TestLoop_StopsWhenAllEventsRejected(t *testing.T) {
 	withFixture(t, []string{"siem", "chat"}, func(t *testing.T, w *fixture) {
 		w.put("chat", false, func(s *fleet.IntegrationSpec) { s.Types = []fleet.AttackType{fleet.AttackIntegration} })
 		w.setResponder(func(name string, _ delivery.Batch) delivery.Outcome {
-			return delivery.Outcome{OK: name == "chat", Status: 400, Reason: "it refused the events"}
+			return delivery.Outcome{OK: name == "chat", Status: 400, Reason: "the receiver rejected the events"}
 		})
 		stop := w.lead()
 		w.store(1000)

@@ -219,7 +219,7 @@ func TestTenantUpdatePolicy(t *testing.T) {
 	f, bank := dedicated(t)
 	later := time.Now().UTC().AddDate(0, 0, 3)
 	bank.call("PUT", policyPath, fleet.UpdatePolicy{Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}}}).want(200)
-	f.wantBlocked("1.1.0", false, "outside of the client's windows")
+	f.wantBlocked("1.1.0", false, "outside the client's update windows")
 	f.wantBlocked("1.1.0", true, "")
 	bank.call("PUT", policyPath, fleet.UpdatePolicy{HoldUntil: later, Pin: "1.0.0"}).want(200)
 	f.wantBlocked("1.1.0", true, "freeze pin of the client")

@@ -29,7 +29,7 @@ type operationSpec struct {
 	Summary       string                `json:"summary"`
 	Duty          string                `json:"x-duty"`
 	Scope         string                `json:"x-scope"`
-	NeedsApproval bool                  `json:"x-four-eyes"`
+	NeedsApproval bool                  `json:"x-two-person-approval"`
 	Permission    string                `json:"x-permission"`
 	Audit         string                `json:"x-audit"`
 	Security      []map[string][]string `json:"security"`

@@ -174,7 +174,7 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 		Middlewares: huma.Middlewares{a.guard(op)},
 	}
 	if needsApproval[op.id] != nil {
-		o.Extensions["x-four-eyes"] = true
+		o.Extensions["x-two-person-approval"] = true
 		o.Responses["202"] = &huma.Response{Description: "The request is pending two-person approval.", Content: map[string]*huma.MediaType{
 			"application/json": {Schema: a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval")},
 		}}

@@ -15,7 +15,7 @@ type (
 		Regions     []fleet.RegionName `json:"regions,omitempty" doc:"Regions that serve the host. Defaults to all."`
 		TLS         *fleet.HostTLS     `json:"tls,omitempty" doc:"Client-facing TLS settings. Defaults to TLS 1.2 or later without client authentication."`
 		Forwarding  *fleet.Forwarding  `json:"forwarding,omitempty" doc:"Origin forwarding settings. Defaults to round robin with the nodes' limits."`
-		Certificate string             `json:"certificate,omitempty" enum:",acme,uploaded,none" doc:"Certificate source: acme (default; issued and renewed automatically), own (uploaded) or none (a CDN in front terminates client TLS)."`
+		Certificate string             `json:"certificate,omitempty" enum:",acme,uploaded,none" doc:"Certificate source: acme (default; issued and renewed automatically), uploaded or none (a CDN in front terminates client TLS)."`
 	}
 
 	// HostUpdate is the request to update a host. Omitted fields are unchanged.
@@ -31,7 +31,7 @@ type (
 		FailPolicy  *fleet.FailPolicy   `json:"fail_policy,omitempty" doc:"Replaces the policy for requests that cannot be inspected, by cause."`
 		Sensitivity *fleet.Sensitivity  `json:"sensitivity,omitempty" doc:"Replaces the sensitivity of the managed rules."`
 		Instance    *string             `json:"instance,omitempty" maxLength:"63" doc:"Application that the host belongs to, for use in rule conditions. Empty for none."`
-		Certificate *string             `json:"certificate,omitempty" enum:"acme,uploaded,none" doc:"Certificate source: acme (issued and renewed automatically), own (uploaded) or none (a CDN in front terminates client TLS)."`
+		Certificate *string             `json:"certificate,omitempty" enum:"acme,uploaded,none" doc:"Certificate source: acme (issued and renewed automatically), uploaded or none (a CDN in front terminates client TLS)."`
 	}
 
 	// HostView is a host with its required DNS records and status.

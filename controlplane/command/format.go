@@ -11,7 +11,7 @@ import (
 // formatHostTLS that with TLS and forwarding in the spec of a host, formatExclusive that with HostPut.Exclusive,
 // formatChallengeOut that with challenges that take edges out of DNS, and with TLS-ALPN-01, formatRuleKinds that with rules
 // other than detectors, formatLists that with IP lists and their heads, formatEventDays that with tenants that keep events for a
-// time of their own, formatTargets that with TenantSpec.AllowedTargets, formatTerms that with TenantSpec.Terms, formatLabels that
+// time of their own, formatTargets that with TenantSpec.AllowedTargets, formatTerms that with TenantSpec.UpdatePolicy, formatLabels that
 // with NodeSpec.Labels.
 const (
 	formatOnce         = 2

@@ -28,7 +28,7 @@ const (
 	hpkeFile  = "hpke.key"
 	trustFile = "trust.json"
 	// enrollFile stores the keys of an unfinished enrollment, so a retry uses the same keys.
-	enrollFile = "enrol.key"
+	enrollFile = "enroll.key"
 )
 
 // maxFile is the maximum size of each file, in bytes.

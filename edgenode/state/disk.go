@@ -20,7 +20,7 @@ import (
 // Layout of Options.Dir: the current and previous manifests files, and a directory of blobs named by digest.
 const (
 	manifestsFile = "manifests.json"
-	previousFile  = "heads.previous.json"
+	previousFile  = "manifests.previous.json"
 	blobsDir      = "blobs"
 	diskFormat    = 1
 )

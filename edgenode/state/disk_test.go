@@ -205,7 +205,7 @@ func TestOpen_ToleratesCorruption(t *testing.T) {
 		{"newer format", func(t *testing.T, dir string) { write(t, dir, "manifests.json", `{"format":99,"kinds":{}}`) }, 1},
 		{"both manifests files corrupt", func(t *testing.T, dir string) {
 			write(t, dir, "manifests.json", "{")
-			write(t, dir, "heads.previous.json", "\x00")
+			write(t, dir, "manifests.previous.json", "\x00")
 		}, 0},
 		{"all blobs missing", func(t *testing.T, dir string) {
 			if err := os.RemoveAll(filepath.Join(dir, "blobs")); err != nil {
@@ -214,7 +214,7 @@ func TestOpen_ToleratesCorruption(t *testing.T) {
 		}, 0},
 		{"unsigned manifests", func(t *testing.T, dir string) {
 			write(t, dir, "manifests.json", `{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
-			write(t, dir, "heads.previous.json", `{"format":1,"kinds":{"config":{"current":null}}}`)
+			write(t, dir, "manifests.previous.json", `{"format":1,"kinds":{"config":{"current":null}}}`)
 		}, 0},
 		{"intact", func(*testing.T, string) {}, 2},
 		{"leftover temporary file", func(t *testing.T, dir string) { write(t, dir, "blobs/.tmp-1", "half") }, 2},

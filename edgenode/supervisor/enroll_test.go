@@ -245,7 +245,7 @@ func TestEnroll_ThenRenewsAtHalfLifetime(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, e := range entries {
-		if info, err := e.Info(); err != nil || info.Mode().Perm() != 0o600 || e.Name() == "enrol.key" {
+		if info, err := e.Info(); err != nil || info.Mode().Perm() != 0o600 || e.Name() == "enroll.key" {
 			t.Errorf("%s has mode %v, %v", e.Name(), info.Mode(), err)
 		}
 	}

@@ -12,15 +12,15 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
 func (m *member) releaseLoop() *rollouts.ReleaseLoop {
-	return &rollouts.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
+	return &rollouts.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p release.Published) (release.OnlineMetadata, error) {
 		online, err := m.keys.ReleaseKeys(m.state.Read().EntriesBelow(keys.ReleaseKeyPrefix))
 		if err != nil {
-			return updates.OnlineMetadata{}, err
+			return release.OnlineMetadata{}, err
 		}
 		return p.Repository.SignOnline(p.Online, online, utcNow())
 	}}
@@ -42,7 +42,7 @@ func (m *member) checkReleases() []fleet.Check {
 	switch {
 	case err != nil:
 		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("nodes reject new releases: %v; run 'fleetctl release key rotate' and have the list signed", err)
-	case p.Online.NeedsRenewal(now.Add(-updates.RenewAfter)):
+	case p.Online.NeedsRenewal(now.Add(-release.RenewAfter)):
 		c.State, c.Detail = fleet.CheckWarn, "the online release signatures are not being renewed, so nodes will soon reject new releases: see "+
 			"the leader's log and 'fleetctl release key online'"
 	case l.Expires.Sub(now) < releaseExpiryWarning:

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func TestReleases_AvailableAfterReplication(t *testing.T) {
@@ -22,7 +22,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	online, err := updates.ParsePublicKey(key.Key)
+	online, err := release.ParsePublicKey(key.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	binary := bytes.Repeat([]byte("program "), 1<<18)
 	file := fleet.Content{Digest: fleet.DigestOf(binary), Size: int64(len(binary))}
 	soon := time.Now().AddDate(0, 0, 20)
-	r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
+	r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
 	if err == nil {
 		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
 	}
@@ -40,7 +40,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Post[updates.Summary](t.Context(), c.at(follower), "/v1/releases", r); err != nil {
+	if _, err := client.Post[release.Summary](t.Context(), c.at(follower), "/v1/releases", r); err != nil {
 		t.Fatal(err)
 	}
 	available := func() bool {

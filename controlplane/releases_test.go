@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
@@ -31,7 +31,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 	}
 	p := &blobs.Binaries{Dir: filepath.Join(dir, "programs"), Now: time.Now}
 	s := state.New()
-	published := updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Descriptors: map[string][]byte{}}}
+	published := release.Published{ID: release.PublishedID, Repository: release.Repository{Descriptors: map[string][]byte{}}}
 	// release stores a worker binary and adds a node that runs it.
 	release := func(version, script string) {
 		t.Helper()

@@ -18,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
@@ -55,7 +55,7 @@ func (a *API) registerReleaseFiles() {
 }
 
 // published returns the published releases, or fleet.ErrNotFound if there are none.
-func (a *API) published() (updates.Published, error) {
+func (a *API) published() (release.Published, error) {
 	p, ok := a.view().NodeReleases()
 	if !ok {
 		return p, fleet.NewError(fleet.ErrNotFound, "releases", "nothing is published yet: start with 'fleetctl release key init'")
@@ -73,19 +73,19 @@ func (a *API) releaseList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[api
 	return &Body[apiv1.Page[apiv1.NodeRelease]]{Body: apiv1.Page[apiv1.NodeRelease]{Items: list}}, nil
 }
 
-func (a *API) releaseRepository(_ context.Context, _ *ReadQuery) (*Body[updates.Repository], error) {
+func (a *API) releaseRepository(_ context.Context, _ *ReadQuery) (*Body[release.Repository], error) {
 	p, err := a.published()
-	return &Body[updates.Repository]{Body: p.Repository}, err
+	return &Body[release.Repository]{Body: p.Repository}, err
 }
 
 // ReleasePublishInput is the request to publish a signed repository.
 type ReleasePublishInput struct {
 	Reset bool `query:"reset" doc:"Publish a repository that does not succeed the current one, after the signing keys were lost. Nodes then need the new root metadata."`
-	Body  updates.Repository
+	Body  release.Repository
 }
 
 // releasePublish verifies the signatures as nodes do, so that mistakes surface before they reach the nodes.
-func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Body[updates.Summary], error) {
+func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Body[release.Summary], error) {
 	online, err := a.o.Keys.ReleaseKeys(a.view().EntriesBelow(keys.ReleaseKeyPrefix))
 	if err != nil {
 		return nil, err
@@ -95,8 +95,8 @@ func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Bod
 	if err != nil {
 		return nil, err
 	}
-	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
-	return &Body[updates.Summary]{Body: summary}, err
+	summary, err := propose[release.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
+	return &Body[release.Summary]{Body: summary}, err
 }
 
 // ReleaseEndInput is the request to set a release's end of life.
@@ -105,7 +105,7 @@ type ReleaseEndInput struct {
 	Body    apiv1.ReleaseEndOfLife
 }
 
-func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[updates.Summary], error) {
+func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[release.Summary], error) {
 	p, err := a.published()
 	if err != nil {
 		return nil, err
@@ -118,8 +118,8 @@ func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[update
 		p.EndOfLife = map[string]time.Time{}
 	}
 	p.EndOfLife[in.Version] = in.Body.At.UTC().Truncate(time.Second)
-	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
-	return &Body[updates.Summary]{Body: summary}, err
+	summary, err := propose[release.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
+	return &Body[release.Summary]{Body: summary}, err
 }
 
 func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[apiv1.ReleaseKey]], error) {
@@ -261,7 +261,7 @@ type ReleasePromoteInput struct {
 	Body    apiv1.ReleasePromote
 }
 
-func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Body[updates.Summary], error) {
+func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Body[release.Summary], error) {
 	v := a.view()
 	p, _ := v.NodeReleases()
 	_, digest, ok := p.Release(in.Version)
@@ -278,8 +278,8 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 	}
 	p.Promotions = maps.Collect(maps.All(p.Promotions))
 	p.Promotions[in.Version] = fleet.Promotion{Ring: ring + 1, IgnoredFindings: overridden}
-	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
-	return &Body[updates.Summary]{Body: summary}, err
+	summary, err := propose[release.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
+	return &Body[release.Summary]{Body: summary}, err
 }
 
 // UpdatePolicyInput is the request to set a tenant's update policy.

@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // offlineKey is the only offline signing key.
@@ -24,13 +24,13 @@ var offlineKey = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize
 var workerBinary = []byte("program")
 
 // repository returns a signed repository with the given versions and online key.
-func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) updates.Repository {
+func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) release.Repository {
 	t.Helper()
 	pub, _ := offlineKey.Public().(ed25519.PublicKey)
-	key, err := updates.ParsePublicKey(online.Key)
+	key, err := release.ParsePublicKey(online.Key)
 	must(t, err)
 	year := time.Now().AddDate(1, 0, 0)
-	r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
+	r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
 	must(t, err)
 	for _, v := range versions {
 		r = addRelease(t, r, v)
@@ -38,7 +38,7 @@ func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) updat
 	return r
 }
 
-func addRelease(t *testing.T, r updates.Repository, version string) updates.Repository {
+func addRelease(t *testing.T, r release.Repository, version string) release.Repository {
 	t.Helper()
 	r, err := r.Add(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}}}}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
@@ -69,7 +69,7 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	}
 	op.call("POST", "/v1/releases", one).want(200)
 
-	c := updates.Client{Dir: t.TempDir(), Root: one.Roots[0], Now: time.Now, Fetch: func(_ context.Context, name string) ([]byte, error) {
+	c := release.Client{Dir: t.TempDir(), Root: one.Roots[0], Now: time.Now, Fetch: func(_ context.Context, name string) ([]byte, error) {
 		got := host.call("GET", "/v1/edge/updates/"+url.PathEscape(name), nil) //nolint:contextcheck // the fixture uses the test's context
 		if got.status == 404 {
 			return nil, fleet.ErrNotFound
@@ -127,7 +127,7 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	op.call("POST", "/v1/releases/1.0.0/end-of-life", apiv1.ReleaseEndOfLife{At: end}).want(200)
 	op.call("POST", "/v1/releases/3.0.0/end-of-life", apiv1.ReleaseEndOfLife{At: end}).want(404)
-	var fetched updates.Repository
+	var fetched release.Repository
 	op.call("GET", "/v1/releases/repository", nil).want(200).into(&fetched)
 	op.call("POST", "/v1/releases", addRelease(t, fetched, "1.2.0")).want(200)
 	var list apiv1.Page[apiv1.NodeRelease]

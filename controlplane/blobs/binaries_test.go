@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func text(s string) func(io.Writer) error {
@@ -74,7 +74,7 @@ func TestBinaries_SyncsWithReleaseList(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
 	tx := s.Write()
-	tx.PutNodeReleases(updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Descriptors: map[string][]byte{
+	tx.PutNodeReleases(release.Published{ID: release.PublishedID, Repository: release.Repository{Descriptors: map[string][]byte{
 		"1.0.0": []byte(`{"version":"1.0.0","binaries":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
 	}}})
 	tx.Commit()

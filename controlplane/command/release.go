@@ -2,7 +2,7 @@ package command
 
 import (
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 type (
@@ -36,11 +36,11 @@ func (ReleaseWithdraw) Type() Type { return TypeReleaseWithdraw }
 func (GroupRulesetPut) Type() Type { return TypeGroupRulesetPut }
 
 // NodeReleasesPut replaces the published TUF metadata of binary releases. The proposer has verified the signatures, and
-// every node verifies them again. The result is an updates.Summary.
+// every node verifies them again. The result is an release.Summary.
 type NodeReleasesPut struct {
 	// IfRevision is the revision being replaced, or 0 for the first publication.
 	IfRevision uint64            `json:"if_revision,omitempty"`
-	Published  updates.Published `json:"published"`
+	Published  release.Published `json:"published"`
 }
 
 // Type implements Body.

@@ -6,7 +6,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
-	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
 // applyReleases applies the commands that publish and withdraw releases. It reports whether it handled b.
@@ -146,7 +145,7 @@ func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
 	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "the list of releases"); err != nil {
 		return nil, err
 	}
-	if b.Published.ID != updates.PublishedID {
+	if b.Published.ID != release.PublishedID {
 		return nil, fleet.Invalid("id", "%q is not the list of releases", b.Published.ID)
 	}
 	next := b.Published

@@ -11,7 +11,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
-	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
 func (d generator) releases() command.Body {
@@ -86,8 +85,8 @@ func TestReleases(t *testing.T) {
 // publishNodeRelease returns a command that publishes one release on top of a revision. It is unsigned because the
 // state machine does not verify signatures.
 func publishNodeRelease(revision uint64, version string) command.NodeReleasesPut {
-	return command.NodeReleasesPut{IfRevision: revision, Published: updates.Published{
-		ID: updates.PublishedID, Repository: updates.Repository{Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"), Descriptors: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)}},
+	return command.NodeReleasesPut{IfRevision: revision, Published: release.Published{
+		ID: release.PublishedID, Repository: release.Repository{Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"), Descriptors: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)}},
 		EndOfLife: map[string]time.Time{version: noon}, Available: []string{version},
 	}}
 }

@@ -2,7 +2,7 @@ package state
 
 import (
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // Releases holds the published managed rules releases. Their content is stored in files.
@@ -67,12 +67,12 @@ func (t *Tx) PutRelease(r fleet.ReleaseRecord) { put(t, Releases, r) }
 const NodeReleases Table = "node_releases"
 
 // NodeReleases returns the published metadata. It reports false if nothing has been published.
-func (v *View) NodeReleases() (updates.Published, bool) {
-	return get[updates.Published](v, NodeReleases, indexID, updates.PublishedID)
+func (v *View) NodeReleases() (release.Published, bool) {
+	return get[release.Published](v, NodeReleases, indexID, release.PublishedID)
 }
 
 // PutNodeReleases stores the published metadata.
-func (t *Tx) PutNodeReleases(p updates.Published) { put(t, NodeReleases, p) }
+func (t *Tx) PutNodeReleases(p release.Published) { put(t, NodeReleases, p) }
 
 // ReleaseFindings holds the known vulnerabilities of binary releases.
 const ReleaseFindings Table = "release_findings"

@@ -14,7 +14,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // snapshotFormat is the version of the snapshot format. A snapshot consists of JSON lines: a header, one line per
@@ -65,7 +65,7 @@ var codecs = []codec{
 	codecFor[fleet.ListEntry](ListEntries), codecFor[fleet.Feed](Feeds), codecFor[fleet.FeedChunk](FeedChunks), codecFor[fleet.Trigger](Triggers),
 	codecFor[fleet.ReleaseRecord](Releases),
 	codecFor[fleet.IntegrationRecord](Integrations), codecFor[fleet.IntegrationProgress](IntegrationProgress), codecFor[fleet.KillSwitch](KillSwitches),
-	codecFor[updates.Published](NodeReleases),
+	codecFor[release.Published](NodeReleases),
 	codecFor[fleet.NodeRollout](NodeRollouts), codecFor[fleet.Assignment](Assignments), codecFor[fleet.GroupUpdates](Updates), codecFor[fleet.Freeze](Freezes), codecFor[fleet.ReleaseFinding](ReleaseFindings),
 	codecFor[fleet.Incident](Incidents), codecFor[fleet.Host](Claims),
 }

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 const (
@@ -136,7 +136,7 @@ func (u *updater) fetchMetadata(ctx context.Context, name string) ([]byte, error
 			return err
 		}
 		defer func() { _ = res.Body.Close() }()
-		b, err = io.ReadAll(io.LimitReader(res.Body, updates.MaxMetadata+1))
+		b, err = io.ReadAll(io.LimitReader(res.Body, release.MaxMetadata+1))
 		return err
 	})
 	return b, err

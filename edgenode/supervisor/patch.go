@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/patch"
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -91,7 +91,7 @@ func fetchSignedPlan(ctx context.Context, o Options, name string) (p fleet.Patch
 	}
 	u := updater{members: renewer{options: o, id: id}.addresses, downloads: newDownloadClient(mtls.ClientTLS(id.Source, id.API, "", nil))}
 	defer u.downloads.CloseIdleConnections()
-	c := updates.Client{Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now}
+	c := release.Client{Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now}
 	if err := c.Refresh(ctx); err != nil {
 		return p, "", fmt.Errorf("refresh patch plan metadata: %w", err)
 	}

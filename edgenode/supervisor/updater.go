@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -29,7 +29,7 @@ type updater struct {
 	disk       *releases.Disk
 	workers    *workerManager
 	// client verifies releases. It is nil if the node has no TUF root, in which case noRootErr is the reason.
-	client    *updates.Client
+	client    *release.Client
 	noRootErr error
 	// system is the operating system to patch. patchRequestFile passes requests to the patch service.
 	system           patch.System
@@ -62,7 +62,7 @@ func newUpdater(o Options, id *identity.Identity, w *workerManager, members func
 		u.log.Error("updates are disabled", "err", u.noRootErr)
 		return u
 	}
-	u.client = &updates.Client{Dir: o.Config.UpdatesDir(), Root: root, Fetch: u.fetchMetadata, Now: time.Now}
+	u.client = &release.Client{Dir: o.Config.UpdatesDir(), Root: root, Fetch: u.fetchMetadata, Now: time.Now}
 	if err := os.MkdirAll(u.client.Dir, 0o700); err != nil { // the directory is needed only for updates, not for serving
 		u.log.Error("failed to create release metadata directory", "err", err)
 	}

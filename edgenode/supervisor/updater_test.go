@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // managed is a node that receives assignments from a fake control plane.
@@ -361,7 +361,7 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: good, Step: fleet.StepSwitch}))
 	m.waitState(fleet.SupervisorCommitted)
 	last := old.Online
-	signed := func(r updates.Repository, after int64) map[string][]byte {
+	signed := func(r release.Repository, after int64) map[string][]byte {
 		last.Version += after
 		o, err := r.SignOnline(last, []ed25519.PrivateKey{old.Key}, time.Now())
 		if err != nil {
@@ -412,7 +412,7 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 }
 
 // withUnsignedRelease adds an unsigned release to r and points a at it.
-func withUnsignedRelease(t *testing.T, r updates.Repository, a *fleet.Assignment) updates.Repository {
+func withUnsignedRelease(t *testing.T, r release.Repository, a *fleet.Assignment) release.Repository {
 	t.Helper()
 	worker := fleet.Content{Digest: fleet.DigestOf([]byte("x")), Size: 1}
 	r, err := r.Add(fleet.NodeRelease{Version: "6.6.6", UpgradesFrom: []string{"1.1.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: worker}}}, time.Now().Add(time.Hour))

@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 const (
@@ -32,7 +32,7 @@ type ReleaseLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer
 	// Sign returns the next version of the online metadata.
-	Sign func(updates.Published) (updates.OnlineMetadata, error)
+	Sign func(release.Published) (release.OnlineMetadata, error)
 	// Inventory queries the voters. It returns a lookup function for each voter that responded, and the total number of
 	// voters.
 	Inventory func(ctx context.Context) (has []func(fleet.Digest) bool, voters int)
@@ -80,7 +80,7 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 
 // available lists the releases whose files are stored on a majority of the voters. If too many voters are unreachable
 // to decide, a release keeps its previous status.
-func (l *ReleaseLoop) available(ctx context.Context, p updates.Published) (out []string) {
+func (l *ReleaseLoop) available(ctx context.Context, p release.Published) (out []string) {
 	has, voters := l.Inventory(ctx)
 	for _, r := range p.Releases() {
 		files, replicas := r.Contents(), 0

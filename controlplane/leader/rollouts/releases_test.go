@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // releaseProposer writes proposals directly to the state.
@@ -43,7 +43,7 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 		pub, _ := key.Public().(ed25519.PublicKey)
 		year := time.Now().AddDate(1, 0, 0)
-		r, err := updates.NewRepository(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
+		r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
 		if err == nil {
 			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
 		}
@@ -54,7 +54,7 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &releaseProposer{Store: state.New()}
-		first, err := updates.Published{}.Next(r, []ed25519.PrivateKey{key}, time.Now(), false)
+		first, err := release.Published{}.Next(r, []ed25519.PrivateKey{key}, time.Now(), false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -69,9 +69,9 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 				}
 				return has, 3
 			},
-			Sign: func(p updates.Published) (updates.OnlineMetadata, error) {
+			Sign: func(p release.Published) (release.OnlineMetadata, error) {
 				if signingFails.Load() {
-					return updates.OnlineMetadata{}, errors.New("no key")
+					return release.OnlineMetadata{}, errors.New("no key")
 				}
 				return p.Repository.SignOnline(p.Online, []ed25519.PrivateKey{key}, time.Now())
 			},
@@ -106,11 +106,11 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		stored.Store(true)
 		time.Sleep(time.Minute)
 		signingFails.Store(true) // signing fails for a while
-		time.Sleep(updates.RenewAfter)
+		time.Sleep(release.RenewAfter)
 		signingFails.Store(false)
 		time.Sleep(2 * time.Hour)
 		p, _ := s.Read().NodeReleases()
-		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(updates.OnlineLifetime)); remaining < updates.RenewAfter {
+		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(release.OnlineLifetime)); remaining < release.RenewAfter {
 			t.Errorf("metadata expires in %s, want it renewed", remaining)
 		}
 		if n := s.n.Load(); n != 5 {

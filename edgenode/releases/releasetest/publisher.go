@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // Publisher signs releases and serves them under /v1/edge/updates/ and /v1/edge/releases/.
@@ -22,8 +22,8 @@ type Publisher struct {
 	offline, online ed25519.PrivateKey
 
 	mu       sync.Mutex
-	repo     updates.Repository
-	newest   updates.OnlineMetadata
+	repo     release.Repository
+	newest   release.OnlineMetadata
 	contents map[fleet.Digest][]byte
 	// forged, if set, is served instead of the real metadata.
 	forged map[string][]byte
@@ -36,7 +36,7 @@ func New(t testing.TB) *Publisher {
 	t.Helper()
 	p := &Publisher{t: t, offline: key(1), online: key(2), contents: map[fleet.Digest][]byte{}}
 	offline := []ed25519.PublicKey{public(p.offline)}
-	r, err := updates.NewRepository(updates.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
+	r, err := release.NewRepository(release.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
 	p.publish(r, err)
 	return p
 }
@@ -50,12 +50,12 @@ func public(k ed25519.PrivateKey) ed25519.PublicKey {
 	return pub
 }
 
-func (p *Publisher) publish(r updates.Repository, err error) {
+func (p *Publisher) publish(r release.Repository, err error) {
 	p.t.Helper()
 	if err == nil {
 		r, err = r.Sign(p.offline)
 	}
-	var o updates.OnlineMetadata
+	var o release.OnlineMetadata
 	if err == nil {
 		o, err = r.SignOnline(p.newest, []ed25519.PrivateKey{p.online}, time.Now())
 	}
@@ -110,7 +110,7 @@ func (p *Publisher) Freeze() {
 	p.t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	o, err := p.repo.SignOnline(updates.OnlineMetadata{}, []ed25519.PrivateKey{p.online}, time.Now().AddDate(0, 0, -7))
+	o, err := p.repo.SignOnline(release.OnlineMetadata{}, []ed25519.PrivateKey{p.online}, time.Now().AddDate(0, 0, -7))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -119,8 +119,8 @@ func (p *Publisher) Freeze() {
 
 // Compromise is what an attacker who controls the members obtains: all published files and the online key.
 type Compromise struct {
-	updates.Repository
-	Online   updates.OnlineMetadata
+	release.Repository
+	Online   release.OnlineMetadata
 	Key      ed25519.PrivateKey
 	Contents map[fleet.Digest][]byte
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func (a *app) releaseCommand() *cobra.Command {
@@ -77,7 +77,7 @@ func (a *app) releaseAdd() *cobra.Command {
 			}
 			n.Attachments[filepath.Base(path)] = c
 		}
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) { return r.Add(n, a.Now().Add(expires)) })
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) { return r.Add(n, a.Now().Add(expires)) })
 	}
 	return cmd
 }
@@ -140,7 +140,7 @@ type releaseFile struct {
 }
 
 // publish uploads files and publishes r, which was read from path.
-func (a *app) publish(ctx context.Context, s *session, path string, r updates.Repository, reset bool, files []releaseFile) error {
+func (a *app) publish(ctx context.Context, s *session, path string, r release.Repository, reset bool, files []releaseFile) error {
 	missing, err := missingSignatures(path, r)
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 		return fleet.NewError(fleet.ErrDenied, "signatures", "%s", missing)
 	}
 	var referenced []fleet.Content
-	for _, n := range (updates.Published{Repository: r}).Releases() {
+	for _, n := range (release.Published{Repository: r}).Releases() {
 		referenced = append(referenced, n.Contents()...)
 	}
 	for _, f := range files {
@@ -168,7 +168,7 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 	if err != nil {
 		return err
 	}
-	return printResponse(a, raw, func(p updates.Summary) error {
+	return printResponse(a, raw, func(p release.Summary) error {
 		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' shows it as available", joinComma(p.Releases))
 	})
 }
@@ -253,7 +253,7 @@ func (a *app) releaseWithdraw() *cobra.Command {
 	}
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) {
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) {
 			return r.Withdraw(args[1], a.Now().Add(expires))
 		})
 	}
@@ -276,7 +276,7 @@ func (a *app) releaseEOL() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), apiv1.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), apiv1.ReleaseEndOfLife{At: end}, func(release.Summary) error {
 			return a.printLine("release %s is supported until %s", args[0], a.endOfLifeText(end))
 		})
 	}
@@ -292,7 +292,7 @@ func (a *app) releasePull() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			r, err := client.Get[updates.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
+			r, err := client.Get[release.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
 			if err != nil {
 				return err
 			}
@@ -325,7 +325,7 @@ func (a *app) releasePromote() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "promote"), in, func(p updates.Summary) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "promote"), in, func(p release.Summary) error {
 			return a.printLine("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP", args[0], p.Promotions[args[0]].Ring)
 		})
 	}
@@ -445,7 +445,7 @@ func (a *app) releasePatchAdd() *cobra.Command {
 			}
 			p.Packages = append(p.Packages, fleet.PackageVersion{Name: name, Version: version})
 		}
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) { return r.AddPlan(p, a.Now().Add(expires)) })
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) { return r.AddPlan(p, a.Now().Add(expires)) })
 	}
 	return cmd
 }
@@ -458,7 +458,7 @@ func (a *app) releasePatchWithdraw() *cobra.Command {
 	}
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) {
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) {
 			return r.WithdrawPlan(args[1], a.Now().Add(expires))
 		})
 	}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // A release bundle is a tar archive of the signed release list followed by the release files, named by digest.
@@ -37,7 +37,7 @@ func (a *app) releaseExport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			r, err := client.Get[updates.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
+			r, err := client.Get[release.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
 			if err != nil {
 				return err
 			}
@@ -49,7 +49,7 @@ func (a *app) releaseExport() *cobra.Command {
 	}
 }
 
-func writeBundle(ctx context.Context, s *session, f io.Writer, r updates.Repository) error {
+func writeBundle(ctx context.Context, s *session, f io.Writer, r release.Repository) error {
 	out := tar.NewWriter(f)
 	b, err := encodeRepository(r)
 	if err != nil {
@@ -62,7 +62,7 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r updates.Reposit
 		return fmt.Errorf("write bundle: %w", err)
 	}
 	written := map[fleet.Digest]bool{}
-	for _, n := range (updates.Published{Repository: r}).Releases() {
+	for _, n := range (release.Published{Repository: r}).Releases() {
 		for _, c := range n.Contents() {
 			if written[c.Digest] {
 				continue
@@ -127,7 +127,7 @@ func (a *app) trustedRoot(ctx context.Context, s *session, path string) ([]byte,
 	if path != "" {
 		return a.readFile("trust", path)
 	}
-	r, err := client.Get[updates.Repository](ctx, s.Client, apiPath("releases", "repository"), nil)
+	r, err := client.Get[release.Repository](ctx, s.Client, apiPath("releases", "repository"), nil)
 	if errors.Is(err, fleet.ErrNotFound) {
 		return nil, fleet.Invalid("trust", "no published releases to verify the bundle against: pass your nodes' root metadata with --trust FILE")
 	}
@@ -135,7 +135,7 @@ func (a *app) trustedRoot(ctx context.Context, s *session, path string) ([]byte,
 }
 
 // readBundle returns a bundle's release list and files. It verifies each file against the digest in its name.
-func readBundle(f *os.File) (r updates.Repository, files []releaseFile, err error) {
+func readBundle(f *os.File) (r release.Repository, files []releaseFile, err error) {
 	in := tar.NewReader(f)
 	for first := true; ; first = false {
 		h, err := in.Next()

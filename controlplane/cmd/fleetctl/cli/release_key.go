@@ -16,7 +16,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
-	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
 func (a *app) releaseKey() *cobra.Command {
@@ -84,7 +83,7 @@ func expiresFlag(cmd *cobra.Command, d *time.Duration) {
 }
 
 // roles returns before with the flags that were set applied.
-func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
+func (f *signersFlags) roles(before release.Roles) (release.Roles, error) {
 	r := before
 	for _, part := range []struct {
 		text []string
@@ -95,7 +94,7 @@ func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
 		}
 		*part.to = nil
 		for _, text := range part.text {
-			k, err := updates.ParsePublicKey(strings.TrimSpace(text))
+			k, err := release.ParsePublicKey(strings.TrimSpace(text))
 			if err != nil {
 				return r, err
 			}
@@ -121,11 +120,11 @@ func (a *app) releaseKeyInit() *cobra.Command {
 		if len(f.signers) == 0 || len(f.online) == 0 {
 			return usagef(cmd, "specify --signer for each signer and --online for the control plane")
 		}
-		roles, err := f.roles(updates.Roles{Threshold: 2})
+		roles, err := f.roles(release.Roles{Threshold: 2})
 		if err != nil {
 			return err
 		}
-		r, err := updates.NewRepository(roles, a.Now().Add(f.expires))
+		r, err := release.NewRepository(roles, a.Now().Add(f.expires))
 		if err != nil {
 			return err
 		}
@@ -153,7 +152,7 @@ func (a *app) releaseKeyRotate() *cobra.Command {
 	}
 	f.register(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) {
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) {
 			before, err := r.Roles()
 			if err != nil {
 				return r, err
@@ -187,7 +186,7 @@ func (a *app) releaseKeySign() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) { return r.Sign(key) })
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) { return r.Sign(key) })
 	}
 	return cmd
 }
@@ -205,7 +204,7 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			published := updates.Published{Repository: r}
+			published := release.Published{Repository: r}
 			releases, plans := published.Releases(), published.Plans()
 			if a.isJSON() {
 				return a.printValue(map[string]any{"roles": roles, "releases": releases, "plans": plans})
@@ -257,7 +256,7 @@ func keyList(keys []ed25519.PublicKey) string {
 }
 
 // readRepository reads a release list from a file.
-func (a *app) readRepository(path string) (r updates.Repository, err error) {
+func (a *app) readRepository(path string) (r release.Repository, err error) {
 	b, err := a.readFile("file", path)
 	if err != nil {
 		return r, err
@@ -268,7 +267,7 @@ func (a *app) readRepository(path string) (r updates.Repository, err error) {
 	return r, nil
 }
 
-func encodeRepository(r updates.Repository) ([]byte, error) {
+func encodeRepository(r release.Repository) ([]byte, error) {
 	b, err := json.MarshalIndent(r, "", " ")
 	if err != nil {
 		return nil, fmt.Errorf("encode release list: %w", err)
@@ -277,7 +276,7 @@ func encodeRepository(r updates.Repository) ([]byte, error) {
 }
 
 // changeRepository applies change to the release list at path and prints the missing signatures.
-func (a *app) changeRepository(path string, change func(updates.Repository) (updates.Repository, error)) error {
+func (a *app) changeRepository(path string, change func(release.Repository) (release.Repository, error)) error {
 	r, err := a.readRepository(path)
 	if err != nil {
 		return err
@@ -291,7 +290,7 @@ func (a *app) changeRepository(path string, change func(updates.Repository) (upd
 	return a.printSigningStatus(path, r)
 }
 
-func writeRepository(path string, r updates.Repository) error {
+func writeRepository(path string, r release.Repository) error {
 	b, err := encodeRepository(r)
 	if err != nil {
 		return err
@@ -303,8 +302,8 @@ func writeRepository(path string, r updates.Repository) error {
 }
 
 // printWritten prints the releases in the file that was written.
-func (a *app) printWritten(path string, r updates.Repository) error {
-	versions := updates.Published{Repository: r}.Summary().Releases
+func (a *app) printWritten(path string, r release.Repository) error {
+	versions := release.Published{Repository: r}.Summary().Releases
 	if a.isJSON() {
 		return a.printValue(map[string]any{"file": path, "releases": versions})
 	}
@@ -312,13 +311,13 @@ func (a *app) printWritten(path string, r updates.Repository) error {
 }
 
 // printSigningStatus prints the missing signatures of a release list, or how to publish it.
-func (a *app) printSigningStatus(path string, r updates.Repository) error {
+func (a *app) printSigningStatus(path string, r release.Repository) error {
 	if a.isJSON() {
 		ws, err := r.PendingSignatures()
 		if err != nil {
 			return err
 		}
-		return a.printValue(map[string]any{"file": path, "missing": append([]updates.PendingSignatures{}, ws...)})
+		return a.printValue(map[string]any{"file": path, "missing": append([]release.PendingSignatures{}, ws...)})
 	}
 	missing, err := missingSignatures(path, r)
 	if err != nil {
@@ -331,7 +330,7 @@ func (a *app) printSigningStatus(path string, r updates.Repository) error {
 }
 
 // missingSignatures describes the signatures that a release list lacks. It returns "" if the list is fully signed.
-func missingSignatures(path string, r updates.Repository) (string, error) {
+func missingSignatures(path string, r release.Repository) (string, error) {
 	ws, err := r.PendingSignatures()
 	if err != nil || len(ws) == 0 {
 		return "", err

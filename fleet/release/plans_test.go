@@ -1,11 +1,11 @@
-package updates_test
+package release_test
 
 import (
 	"errors"
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func patchPlan(name, version string) fleet.PatchPlan {
@@ -16,14 +16,14 @@ func TestClient_Plan(t *testing.T) {
 	w := newFixture(t, "1.0.0")
 	_, _, err := w.client.Plan(t.Context(), "july")
 	assertDenied(t, err, "no trusted")
-	w.repo = signed(t, must[updates.Repository](t)(w.repo.AddPlan(patchPlan("july", "3.0.17"), year)), 1, 2)
+	w.repo = signed(t, must[release.Repository](t)(w.repo.AddPlan(patchPlan("july", "3.0.17"), year)), 1, 2)
 	if l, err := w.repo.Check(noon); err != nil || len(l.Plans) != 1 || len(l.Releases) != 1 {
 		t.Errorf("Check: got %+v, %v, want one plan and one release", l, err)
 	}
 	w.serve(w.repo, onlineKey)
 	w.refresh()
 	p, d, err := w.client.Plan(t.Context(), "july")
-	if err != nil || p.Packages[0].Version != "3.0.17" || !p.Reboot || d != (updates.Published{Repository: w.repo}).ListedDigest("july") {
+	if err != nil || p.Packages[0].Version != "3.0.17" || !p.Reboot || d != (release.Published{Repository: w.repo}).ListedDigest("july") {
 		t.Errorf("Plan: got %+v, %s, %v, want the signed plan", p, d, err)
 	}
 	if _, _, err := w.client.Release(t.Context(), "1.0.0"); err != nil {
@@ -34,11 +34,11 @@ func TestClient_Plan(t *testing.T) {
 	}
 
 	// A compromised control plane serves different content under the same name.
-	w.files[updates.PlanName("july")] = must[updates.Repository](t)(updates.Repository{Targets: w.repo.Targets}.AddPlan(patchPlan("july", "3.0.1"), year)).Plans["july"]
+	w.files[release.PlanName("july")] = must[release.Repository](t)(release.Repository{Targets: w.repo.Targets}.AddPlan(patchPlan("july", "3.0.1"), year)).Plans["july"]
 	_, _, err = w.client.Plan(t.Context(), "july")
 	assertDenied(t, err, "hash does not match")
 
-	w.repo = signed(t, must[updates.Repository](t)(w.repo.WithdrawPlan("july", year)), 1, 2)
+	w.repo = signed(t, must[release.Repository](t)(w.repo.WithdrawPlan("july", year)), 1, 2)
 	w.serve(w.repo, onlineKey)
 	w.refresh()
 	_, _, err = w.client.Plan(t.Context(), "july")

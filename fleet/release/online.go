@@ -1,4 +1,4 @@
-package updates
+package release
 
 import (
 	"crypto/ed25519"

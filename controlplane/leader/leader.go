@@ -7,6 +7,7 @@ package leader
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -47,3 +48,6 @@ func Reconcile(ctx context.Context, pause time.Duration, watch func() (changed f
 		}
 	}
 }
+
+// Truncate shortens s to at most n bytes of valid UTF-8. It limits external text before that is stored in the state.
+func Truncate(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }

@@ -277,10 +277,7 @@ func isDomainLimit(h fleet.HostName, p *issuance.Problem) bool {
 	return strings.Contains(p.Detail, hostname.Registered(h))
 }
 
-func truncateProblem(p *issuance.Problem) string {
-	s := p.Error()
-	return strings.ToValidUTF8(s[:min(len(s), 300)], "")
-}
+func truncateProblem(p *issuance.Problem) string { return leader.Truncate(p.Error(), 300) }
 
 // deferOrder stores the reason for deferring an order and the time of its next attempt.
 func (l *Loop) deferOrder(ctx context.Context, o fleet.OrderRecord, w *deferral) error {

@@ -1,9 +1,3 @@
-// Package hosts implements the leader loop that completes the deletion of hosts. A retired host keeps its name
-// until every live node of its group has acknowledged bundles without it, so that no node serves one name for two
-// tenants. A node that stops applying bundles delays this by at most DeletionTimeout.
-//
-// HostRetire has already deleted the host's certificate, keys, orders and challenges. While the loop cannot run, for
-// lack of quorum or of the key needed to derive bundles, hosts stay in the deleting phase.
 package hosts
 
 import (
@@ -37,7 +31,12 @@ const DeletionTimeout = 10 * time.Minute
 // hostManifestKinds lists the manifest kinds whose bundles contain host names.
 var hostManifestKinds = []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestCerts}
 
-// DeletionLoop deletes retired hosts once no node serves them.
+// DeletionLoop completes the deletion of hosts. A retired host keeps its name until every live node of its group has
+// acknowledged bundles without it, so that no node serves one name for two tenants. A node that stops applying bundles
+// delays this by at most DeletionTimeout.
+//
+// HostRetire has already deleted the host's certificate, keys, orders and challenges. While the loop cannot run, for
+// lack of quorum or of the key needed to derive bundles, hosts stay in the deleting phase.
 type DeletionLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer

@@ -1,9 +1,14 @@
-// Package hosts implements the leader loop that provisions HTTPS for hosts. It checks each host's DNS records, orders
-// and renews its certificate, verifies the certificate on the nodes, and maintains the host's conditions.
+// Package hosts implements the leader loops that manage a host from its creation to its deletion:
+//
+//   - [Loop] checks each host's DNS records, orders and renews its certificate, verifies the certificate on the nodes,
+//     and maintains the host's conditions. Package hoststate makes the decisions.
+//   - [OriginLoop] resolves origins that are Consul services.
+//   - [RevocationLoop] revokes certificates at their CA.
+//   - [DeletionLoop] releases a deleted host's name once the nodes no longer serve it.
 //
 // Deadlines, keys and CSRs are committed before they are used, so a new leader resumes an order with the same key. Only
 // running jobs are kept in memory. If DNS or the CA is unavailable, hosts keep their certificates and report the
-// reason. The loop exits when quorum is lost.
+// reason. The loops exit when quorum is lost.
 package hosts
 
 import (
@@ -221,4 +226,26 @@ func (l *Loop) minLifetime() []observability.Sample {
 		return nil
 	}
 	return []observability.Sample{{Value: earliestExpiry.Sub(l.o.Now()).Seconds()}}
+}
+
+// uploadsNeeded counts the hosts that need a certificate upload.
+func (l *Loop) uploadsNeeded() []observability.Sample {
+	n := 0.0
+	for h := range l.o.State.Read().Hosts() {
+		if h.Observed.Certificate.Reason == fleet.ReasonUploadNeeded {
+			n++
+		}
+	}
+	return []observability.Sample{{Value: n}}
+}
+
+// pendingRevocations counts the certificates that have yet to be revoked.
+func (l *Loop) pendingRevocations() []observability.Sample {
+	n := 0.0
+	for _, r := range l.o.State.Read().Revocations() {
+		if r.State == fleet.RevocationWaiting {
+			n++
+		}
+	}
+	return []observability.Sample{{Value: n}}
 }

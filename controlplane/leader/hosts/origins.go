@@ -1,9 +1,3 @@
-// Package hosts implements the leader loop that resolves origins that are Consul services and commits their
-// instances. Nodes see only the resulting addresses.
-//
-// Consul determines which instances are healthy, and the loop filters out those that a host may not use. If Consul is
-// unavailable or has no healthy instance, the last known good instances are kept, because an empty result is more
-// likely a mistake than a service without servers.
 package hosts
 
 import (
@@ -12,7 +6,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -50,7 +43,11 @@ const (
 	originRecheckInterval = 30 * time.Second
 )
 
-// OriginLoop resolves the Consul origins of hosts.
+// OriginLoop resolves origins that are Consul services and commits their instances. Nodes see only the addresses.
+//
+// Consul determines which instances are healthy, and the loop filters out those that a host may not use. If Consul is
+// unavailable or has no healthy instance, the last known good instances are kept, because an empty result is more
+// likely a mistake than a service without servers.
 type OriginLoop struct {
 	o OriginOptions
 
@@ -261,7 +258,7 @@ func (r originResolver) resolveService(h fleet.Host, o fleet.Origin, c fleet.Con
 		if err := check(server); err == nil {
 			next.Instances = append(next.Instances, server)
 		} else if len(next.Rejected) < fleet.MaxInstances {
-			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: truncateInstanceText(server.URL), Reason: truncateInstanceText(err.Error())})
+			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: leader.Truncate(server.URL, maxInstanceText), Reason: leader.Truncate(err.Error(), maxInstanceText)})
 		}
 	}
 	excess := max(0, len(next.Instances)-fleet.MaxInstances)
@@ -324,10 +321,6 @@ func rejectionMessage(rejected []fleet.RejectedInstance) string {
 		return "instance " + rejected[0].Instance + " is rejected: " + rejected[0].Reason
 	}
 	return fmt.Sprintf("%d instances are rejected, the first is %s: %s", len(rejected), rejected[0].Instance, rejected[0].Reason)
-}
-
-func truncateInstanceText(s string) string {
-	return strings.ToValidUTF8(s[:min(len(s), maxInstanceText)], "")
 }
 
 // sameOrigins reports whether two resolutions are equivalent, so that no write is needed. A host without services has

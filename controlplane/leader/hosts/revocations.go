@@ -1,9 +1,3 @@
-// Package hosts implements the leader loop that revokes certificates at their CA. It handles requested
-// revocations and certificates whose key was on a stolen node, normally once the replacement is being served.
-//
-// The state machine queues a revocation together with the replacement certificate. Attempts are stored too, so a new
-// leader resumes them, and revoking twice is harmless. Failed attempts are retried until the certificate expires, and
-// then the record is deleted.
 package hosts
 
 import (
@@ -38,7 +32,12 @@ type Revoker interface {
 	Revoke(ctx context.Context, chain []byte, reason fleet.RevocationReason) error
 }
 
-// RevocationLoop performs pending certificate revocations.
+// RevocationLoop revokes certificates at their CA. It handles requested revocations and certificates whose key was on a
+// stolen node, normally once the replacement is being served.
+//
+// The state machine queues a revocation together with the replacement certificate. Attempts are stored too, so a new
+// leader resumes them, and revoking twice is harmless. Failed attempts are retried until the certificate expires, and
+// then the record is deleted.
 type RevocationLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer

@@ -359,3 +359,13 @@ func (r *run) dispatch(ctx context.Context, v *state.View, zone fleet.HostName, 
 		})
 	}
 }
+
+// logUploadNeeded logs that a certificate that is not renewed automatically must be replaced. It logs whenever the
+// condition's message changes.
+func (r *run) logUploadNeeded(ctx context.Context, h fleet.Host, before fleet.HostObserved) {
+	c := h.Observed.Certificate
+	if c.Reason != fleet.ReasonUploadNeeded || c.Message == before.Certificate.Message || h.Observed.VerifiedGeneration == 0 {
+		return
+	}
+	r.o.Telemetry.Logger.WarnContext(ctx, "certificate needs an upload", "host", string(h.Name), "tenant", string(h.Tenant), "reason", c.Reason, "message", c.Message)
+}

@@ -1,9 +1,3 @@
-// Package integrations implements the leader loop that sends incident notices to the integrations of the affected tenants
-// and of the vendor's tenant.
-//
-// Package integrations delivers the notices. The loop stores nothing. A new leader resends recent notices with the same
-// IDs, so receivers can deduplicate them. Every member also exports the number of unacknowledged incidents for
-// alerting.
 package integrations
 
 import (
@@ -33,7 +27,10 @@ type IncidentOptions struct {
 // before sending it.
 const incidentResendWindow = 10 * time.Minute
 
-// IncidentLoop sends a notice for each incident update.
+// IncidentLoop sends incident notices to the integrations of the affected tenants and of the vendor's tenant.
+//
+// It stores nothing. A new leader resends recent notices with the same IDs, so receivers can deduplicate them. Every
+// member also exports the number of unacknowledged incidents for alerting.
 type IncidentLoop struct{ o IncidentOptions }
 
 // NewIncidentLoop returns an IncidentLoop and registers its gauge.

@@ -1,6 +1,8 @@
-// Package integrations implements the leader loop that delivers attack events to the tenants' receivers. It decides
-// which events to send and in which order, retries failed deliveries, and stops integrations that keep failing. Package
-// delivery implements the formats and transports.
+// Package integrations implements the leader loops that notify the tenants' receivers:
+//
+//   - [Loop] delivers attack events and notices. It decides what to send and in which order, retries failed deliveries,
+//     and stops integrations that keep failing. Package delivery implements the formats and transports.
+//   - [IncidentLoop] creates the notices for incidents.
 //
 // Each integration has a cursor per node boot in the replicated state. Sequence numbers are the same on all members, so
 // a new leader resumes from the cursors. Delivery is at least once: events from the last second before a leader change

@@ -1,9 +1,10 @@
-// Package keys implements the leader loop that rotates the keys of node groups. It starts a new epoch after
-// fleet.EpochLifetime, and immediately after a node of the group is revoked, because that node knows the current key.
+// Package keys implements the leader loops that rotate encryption keys:
 //
-// Group keys are derived by package keys, so a rotation is a single command regardless of the number of certificates.
-// While the loop cannot run, nodes keep their current keys. It decides only from the replicated state, so a new leader
-// neither misses nor repeats a rotation.
+//   - [EpochLoop] rotates the keys of node groups.
+//   - [ReencryptLoop] re-encrypts secrets after a rotation of the key-encryption key (KEK).
+//
+// Both decide only from the replicated state, so a new leader neither misses nor repeats work. Package
+// controlplane/keys derives the keys.
 package keys
 
 import (
@@ -26,7 +27,11 @@ const (
 	epochRetryInterval = time.Minute
 )
 
-// EpochLoop rotates the keys of node groups.
+// EpochLoop rotates the keys of node groups. It starts a new epoch after fleet.EpochLifetime, and immediately after a
+// node of the group is revoked, because that node knows the current key.
+//
+// Group keys are derived from the epoch, so a rotation is a single command regardless of the number of certificates.
+// While the loop cannot run, nodes keep their current keys.
 type EpochLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer

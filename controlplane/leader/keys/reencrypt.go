@@ -1,7 +1,3 @@
-// Package keys implements the leader loop that re-encrypts secrets after a rotation of the key-encryption key (KEK),
-// so that the old KEK can be removed.
-//
-// A secret that the leader cannot decrypt is logged and skipped. A new leader resumes with the secrets that remain.
 package keys
 
 import (
@@ -28,7 +24,8 @@ const (
 	reencryptInterval = 5 * time.Second
 )
 
-// ReencryptLoop re-encrypts secrets with the active KEK.
+// ReencryptLoop re-encrypts secrets with the active KEK, so that the old KEK can be removed. A secret that the leader
+// cannot decrypt is logged and skipped.
 type ReencryptLoop struct {
 	State    *state.Store
 	Sealer   keyring.Sealer

@@ -1,5 +1,8 @@
-// Package nodes implements the leader loop that tracks node liveness. It commits node reports in batches, marks nodes
-// as down when their heartbeats stop, and locks nodes whose identity is cloned.
+// Package nodes implements the leader loops that track the health of nodes:
+//
+//   - [Loop] commits node reports in batches, marks nodes as down when their heartbeats stop, and locks nodes whose
+//     identity is cloned.
+//   - [RecordSetLoop] decides which nodes are in DNS.
 //
 // Heartbeats stay in memory, and only changes are committed. A new leader waits a full heartbeat timeout before it
 // marks any node as down, so an election never removes nodes from DNS.
@@ -11,7 +14,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -244,7 +246,7 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 		if h.Root.Validate() != nil {
 			h.Root = "" // a rejected manifest may have an arbitrary root
 		}
-		h.Reason = strings.ToValidUTF8(h.Reason[:min(len(h.Reason), maxReason)], "")
+		h.Reason = leader.Truncate(h.Reason, maxReason)
 		next.Manifests = append(next.Manifests, h)
 	}
 	if skew := now.Sub(r.Sent); skew.Abs() > fleet.MaxClockSkew {

@@ -1,8 +1,3 @@
-// Package nodes implements the leader loop that decides which nodes are in DNS. It maintains one record set per group
-// and per combination of regions to which hosts are restricted.
-//
-// dns.Advance computes each record set. The result is stored together with the bake deadlines of recovering nodes, so a
-// new leader resumes from it. Without quorum, members keep serving the last committed record sets.
 package nodes
 
 import (
@@ -34,7 +29,11 @@ const (
 	recordSetsPerCommand = 32
 )
 
-// RecordSetLoop maintains the DNS record sets.
+// RecordSetLoop decides which nodes are in DNS. It maintains one record set per group and per combination of regions to
+// which hosts are restricted.
+//
+// dns.Advance computes each record set. The result is stored together with the bake deadlines of recovering nodes, so a
+// new leader resumes from it. Without quorum, members keep serving the last committed record sets.
 type RecordSetLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer

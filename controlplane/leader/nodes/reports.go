@@ -5,11 +5,11 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -54,7 +54,7 @@ func mergeSupervisorReports(v *state.View, cmd command.NodesReport, reports map[
 
 // truncateReport returns a copy of h with its reason truncated for storage.
 func truncateReport(h fleet.SupervisorReport) *fleet.SupervisorReport {
-	h.Reason = strings.ToValidUTF8(h.Reason[:min(len(h.Reason), maxReason)], "")
+	h.Reason = leader.Truncate(h.Reason, maxReason)
 	return &h
 }
 

@@ -1,9 +1,3 @@
-// Package rollouts implements the leader loop that tests tenant changes on one node of a group before it promotes them to
-// all nodes.
-//
-// Package rollout makes the decisions, and the progress is stored in the state. The loop collects evidence from the
-// canary in memory, so a new leader restarts the bake. The manifest loop derives from the state which content each node
-// runs.
 package rollouts
 
 import (
@@ -61,7 +55,10 @@ const (
 	canaryIdleInterval = time.Minute
 )
 
-// CanaryLoop drives the canary rollouts of tenant changes. Report may be called at any time, also on a follower.
+// CanaryLoop tests tenant changes on one node of a group before it promotes them to all nodes.
+//
+// It collects evidence from the canary in memory, so a new leader restarts the bake. The manifest loop derives from the
+// state which content each node runs.
 type CanaryLoop struct {
 	o       CanaryOptions
 	reports chan fleet.Report

@@ -1,8 +1,3 @@
-// Package rollouts implements the leader loop that maintains the published binary releases. It re-signs the online TUF
-// metadata before it expires and records which releases are stored on a majority of the members.
-//
-// If the loop does not run, nodes stop accepting new releases when the metadata expires, but they continue to serve
-// traffic.
 package rollouts
 
 import (
@@ -27,7 +22,9 @@ const (
 	releaseRetryInterval = time.Minute
 )
 
-// ReleaseLoop refreshes the metadata and availability of binary releases.
+// ReleaseLoop re-signs the online TUF metadata before it expires and records which releases are stored on a majority of
+// the members. If it does not run, nodes stop accepting new releases when the metadata expires, but they continue to
+// serve traffic.
 type ReleaseLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer

@@ -1,10 +1,13 @@
-// Package rollouts implements the leader loop that rolls out binaries, managed rules, kill switches and patch plans in
-// waves, and rolls them back.
+// Package rollouts implements the leader loops that deploy changes to nodes in stages:
 //
-// The loop collects health metrics from the workers, package rollout makes the decisions, and package fsm stores them.
-// Plans, progress and deadlines are in the state, so a new leader resumes a rollout. Every member collects metrics and
-// tracks the waves, so a new leader has evidence immediately. Without a leader, nodes finish their current assignments
-// and nothing new starts.
+//   - [Loop] rolls out binaries, managed rules, kill switches and patch plans in waves, and rolls them back.
+//   - [CanaryLoop] tests tenant changes on one node of a group before it promotes them to all nodes.
+//   - [ReleaseLoop] maintains the metadata and availability of the published releases.
+//
+// The loops collect evidence from the nodes, package rollout makes the decisions, and package fsm stores them. Plans,
+// progress and deadlines are in the state, so a new leader resumes a rollout. Every member collects health metrics and
+// tracks the waves, so a new leader has evidence for their gates immediately. Without a leader, nodes finish their
+// current assignments and nothing new starts.
 package rollouts
 
 import (

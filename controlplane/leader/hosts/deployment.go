@@ -20,7 +20,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/observability"
 )
 
 // deployment is the progress of distributing a certificate or challenge to the nodes of a host.
@@ -153,38 +152,6 @@ func (i *inspector) hasPlainHost(root fleet.Digest, h fleet.Host) bool {
 		return false // the manifest has just advanced
 	}
 	return slices.ContainsFunc(b.Hosts, func(c fleet.HostConfig) bool { return c.Name == h.Name && c.PlainHTTP })
-}
-
-// uploadsNeeded counts the hosts that need a certificate upload.
-func (l *Loop) uploadsNeeded() []observability.Sample {
-	n := 0.0
-	for h := range l.o.State.Read().Hosts() {
-		if h.Observed.Certificate.Reason == fleet.ReasonUploadNeeded {
-			n++
-		}
-	}
-	return []observability.Sample{{Value: n}}
-}
-
-// pendingRevocations counts the certificates that have yet to be revoked.
-func (l *Loop) pendingRevocations() []observability.Sample {
-	n := 0.0
-	for _, r := range l.o.State.Read().Revocations() {
-		if r.State == fleet.RevocationWaiting {
-			n++
-		}
-	}
-	return []observability.Sample{{Value: n}}
-}
-
-// logUploadNeeded logs that a certificate that is not renewed automatically must be replaced. It logs whenever the
-// condition's message changes.
-func (r *run) logUploadNeeded(ctx context.Context, h fleet.Host, before fleet.HostObserved) {
-	c := h.Observed.Certificate
-	if c.Reason != fleet.ReasonUploadNeeded || c.Message == before.Certificate.Message || h.Observed.VerifiedGeneration == 0 {
-		return
-	}
-	r.o.Telemetry.Logger.WarnContext(ctx, "certificate needs an upload", "host", string(h.Name), "tenant", string(h.Tenant), "reason", c.Reason, "message", c.Message)
 }
 
 const (

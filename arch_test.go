@@ -50,11 +50,12 @@ var arrows = map[string][]string{
 	"controlplane/audit":        {"fleet", "observability", "controlplane/state"},
 	"controlplane/dns":          {"fleet", "controlplane/hoststate", "observability", "controlplane/state"},
 	"controlplane/events":       {"fleet", "observability"},
+	"controlplane/releases":     {"fleet", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/keys", "controlplane/state"},
 	"controlplane/usage":        {"fleet"},
 	"controlplane/discovery":    {"fleet", "observability"},
 	"deploy/faulttest":          {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "loadtest"},
 	"controlplane/api":          {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/keys", "controlplane/backup", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit"},
-	"controlplane":              {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/discovery", "controlplane/api"},
+	"controlplane":              {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/discovery", "controlplane/releases", "controlplane/api"},
 	"controlplane/cmd":          {"fleet", "observability", "controlplane", "controlplane/api"},
 	"controlplane/cmd/fleetctl": {"fleet", "controlplane/apiv1", "controlplane/client"},
 

@@ -39,7 +39,7 @@ func (m *member) checks(ctx context.Context) []fleet.Check {
 		wg.Go(func() { results[i] = m.checkMember(ctx, other) })
 	}
 	wg.Wait()
-	return append(append(append(out, slices.Concat(results...)...), m.checkNodes(), m.checkDNSSets(), m.checkCAs()), append(m.checkReleases(), m.checkConsul()...)...)
+	return append(append(append(out, slices.Concat(results...)...), m.checkNodes(), m.checkDNSSets(), m.checkCAs()), append(m.releases.Check(), m.checkConsul()...)...)
 }
 
 // checkHealth reports this member's readiness, as served by /readyz.
@@ -161,5 +161,17 @@ func (m *member) checkNodes() fleet.Check {
 		c.State = fleet.CheckWarn
 		c.Detail += "; " + strings.Join(problems, "; ")
 	}
+	return c
+}
+
+// checkSandbox returns the result of a member's sandbox probe.
+func (m *member) checkSandbox(ctx context.Context, other fleet.Member) fleet.Check {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	c := fleet.Check{State: fleet.CheckWarn, Detail: "unknown: the member's API did not report it"}
+	if s, err := m.stats(ctx, other); err == nil && s.Sandbox.State != "" {
+		c = s.Sandbox
+	}
+	c.Name = "sandbox of " + string(other.ID)
 	return c
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
+	"github.com/edgefleet/edgefleet/controlplane/releases"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -279,5 +280,22 @@ func (m *member) startResolver(context.Context) (err error) {
 	if m.config.EdgeHTTPSPort == 443 { // a public CA only validates on the standard ports
 		m.resolver.HTTPPort, m.resolver.HTTPSPort = 80, 443
 	}
+	return nil
+}
+
+// startReleases starts the stores for release content and the rollout follower.
+func (m *member) startReleases(ctx context.Context) error {
+	if m.sandbox = releases.ProbeSandbox(); m.sandbox.State != fleet.CheckOK {
+		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail", m.sandbox.Detail)
+	}
+	m.releases = releases.NewStore(releases.Options{
+		Member: m.config.Member, FilesDir: m.config.path("releases"), BinariesDir: m.config.path("programs"),
+		State: m.state, Voters: m.raft.voterIDs, Peer: m.peer, Fetch: m.fetchFromPeers, Logger: m.tel.Logger, Now: utcNow,
+	})
+	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{Path: m.config.Edgenode, State: m.state, Binaries: m.releases.Binaries})
+	m.components.Start(ctx, "programs", m.releases.Binaries.Run)
+	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.releases.ListedDigest, Logger: m.tel.Logger, Now: utcNow}
+	m.components.Start(ctx, "rollouts", m.rollouts.TrackWaves)
+	m.components.Start(ctx, "releases", m.releases.Files.Run)
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -39,12 +38,6 @@ func BudgetOf(s *state.Store, a ACME) apiv1.CertBudget { return budgetOf(s.Read(
 // RunWithPollInterval is RunWith with a custom provider poll interval.
 func RunWithPollInterval(ctx context.Context, c Config, p KEKProvider, interval time.Duration, log io.Writer) error {
 	return runWith(ctx, c, p, interval, log)
-}
-
-// CheckRuleset exposes checkRuleset.
-func CheckRuleset(ctx context.Context, c Config, s *state.Store, p *blobs.Binaries, content []byte) error {
-	m := &member{config: c, state: s, binaries: p, edgenodeSlot: make(chan struct{}, 1)}
-	return m.checkRuleset(ctx, content)
 }
 
 // RoutesToEdge exposes routesToEdge.

@@ -9,7 +9,9 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/idempotency"
 	"github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
+	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // loopRestartDelay is the delay before a leader loop is restarted.
@@ -105,5 +107,13 @@ func (m *member) watchLeader(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
+	}
+}
+
+// releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
+func (m *member) releaseLoop() *rollouts.ReleaseLoop {
+	return &rollouts.ReleaseLoop{
+		State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.releases.VoterInventories,
+		Sign: func(p release.Published) (release.OnlineMetadata, error) { return m.releases.SignOnline(m.keys, p) },
 	}
 }

@@ -34,6 +34,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/integrations"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
+	"github.com/edgefleet/edgefleet/controlplane/releases"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -62,15 +63,11 @@ type member struct {
 	preloadedKEK *keyring.KEK
 	kekWatch     *kekWatch
 	library      *blobs.Library
-	// releases stores the content of managed rules releases.
-	releases *blobs.Files
+	releases     *releases.Store
+	edgenode     *releases.Edgenode
 	// rollouts deploys releases to nodes.
 	rollouts *rollouts.Loop
-	// binaries stores the files of binary releases.
-	binaries *blobs.Binaries
-	// edgenodeSlot is a semaphore that serializes runs of the edgenode binary.
-	edgenodeSlot chan struct{}
-	// sandbox is the result of probeSandbox at startup.
+	// sandbox is the result of the sandbox probe at startup.
 	sandbox fleet.Check
 	bus     *bus.Bus
 	events  *events.Store
@@ -147,7 +144,7 @@ func runOnce(ctx context.Context, c Config, w *kekWatch, preloadedKEK *keyring.K
 	if err != nil {
 		return err
 	}
-	m := &member{config: c, tel: tel, trust: t, state: state.New(), kekWatch: w, preloadedKEK: preloadedKEK, edgenodeSlot: make(chan struct{}, 1)}
+	m := &member{config: c, tel: tel, trust: t, state: state.New(), kekWatch: w, preloadedKEK: preloadedKEK}
 	parent := ctx
 	m.components, ctx = lifecycle.New(ctx, tel.Logger)
 	m.components.OnStop("telemetry", tel.Shutdown)
@@ -322,14 +319,14 @@ func (m *member) openKeys(ctx context.Context) error {
 	}
 	m.kek = kek
 	m.kekWatch.set(nil, true)
-	m.library = blobs.New(m.state, m.keys).With(m.releases)
+	m.library = blobs.New(m.state, m.keys).With(m.releases.Files)
 	return nil
 }
 
 func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 	a := api.New(api.Options{
 		Member: m.config.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.handleReport, SupervisorReport: m.nodes.ReportSupervisor, Releases: m.releases, Binaries: m.binaries, Replicate: m.replicateRelease, CheckRuleset: m.checkRuleset, Inspect: m.inspect, OriginOutages: m.nodes.UnhealthyOrigins, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsToEdge,
+		Report: m.handleReport, SupervisorReport: m.nodes.ReportSupervisor, Releases: m.releases.Files, Binaries: m.releases.Binaries, Replicate: m.releases.Replicate, CheckRuleset: m.edgenode.CheckRuleset, Inspect: m.edgenode.Inspect, OriginOutages: m.nodes.UnhealthyOrigins, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsToEdge,
 		Callers: m.config.callerLimits(), ReservedNames: m.config.ReservedDomains, Scratch: m.config.DataDir, Forward: m.forward, ForwardBlocking: m.forwardBlocking, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
 		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.localStats, Stats: m.stats,
 		HealthThresholds: api.HealthThresholds{LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing)},

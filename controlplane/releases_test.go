@@ -1,67 +1,70 @@
 package controlplane_test
 
 import (
-	"encoding/json"
-	"errors"
-	"io"
-	"os"
-	"path/filepath"
-	"runtime"
+	"bytes"
+	"crypto/ed25519"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	ll "github.com/landlock-lsm/go-landlock/landlock/syscall"
-
-	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/controlplane/blobs"
-	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
-	dir := t.TempDir()
-	secret := filepath.Join(dir, "kek")
-	local := filepath.Join(dir, "edgenode")
-	for path, text := range map[string]string{secret: "secret", local: "#!/bin/sh\nexit 0\n"} {
-		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
-			t.Fatal(err)
-		}
+func TestReleases_AvailableAfterReplication(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	follower := (c.leader() + 1) % 3
+	key, err := client.Post[apiv1.ReleaseKey](t.Context(), c.at(follower), "/v1/release-keys", nil)
+	if err != nil {
+		t.Fatal(err)
 	}
-	p := &blobs.Binaries{Dir: filepath.Join(dir, "programs"), Now: time.Now}
-	s := state.New()
-	published := release.Published{ID: release.PublishedID, Repository: release.Repository{Descriptors: map[string][]byte{}}}
-	// release stores a worker binary and adds a node that runs it.
-	release := func(version, script string) {
-		t.Helper()
-		d := fleet.DigestOf([]byte(script))
-		if err := p.Put(d, func(w io.Writer) error { _, err := io.WriteString(w, script); return err }); err != nil {
-			t.Fatal(err)
-		}
-		manifest, err := json.Marshal(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: fleet.Content{Digest: d}}}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		published.Repository.Descriptors[version] = manifest
-		tx := s.Write()
-		tx.PutNodeReleases(published)
-		tx.PutNode(fleet.Node{ID: fleet.NodeID("n" + version), Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: version}}})
-		tx.Commit()
+	online, err := release.ParsePublicKey(key.Key)
+	if err != nil {
+		t.Fatal(err)
 	}
-	check := func() error {
-		return controlplane.CheckRuleset(t.Context(), controlplane.Config{Edgenode: local}, s, p, []byte("rules"))
+	pub, signer, _ := ed25519.GenerateKey(nil)
+	binary := bytes.Repeat([]byte("program "), 1<<18)
+	file := fleet.Content{Digest: fleet.DigestOf(binary), Size: int64(len(binary))}
+	soon := time.Now().AddDate(0, 0, 20)
+	r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
+	if err == nil {
+		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
 	}
-
-	release("1.0.0", "#!/bin/sh\ntest \"$1 $2 $(cat $3)\" = 'check --bundle rules'\n")
-	if err := check(); err != nil {
-		t.Error(err)
+	if err == nil {
+		r, err = r.Sign(signer)
 	}
-	if _, err := ll.LandlockGetABIVersion(); err != nil {
-		t.Skipf("Landlock is unavailable: %v", err)
+	if err != nil {
+		t.Fatal(err)
 	}
-	release("1.1.0", "#!/bin/sh\ncat "+secret+" >&2 && exit 0\nexit 1\n")
-	if err := check(); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "deployed release 1.1.0") || strings.Contains(err.Error(), "secret") {
-		t.Errorf("CheckRuleset() = %v, want the sandbox to deny access to the member's files", err)
+	if _, err := client.Post[release.Summary](t.Context(), c.at(follower), "/v1/releases", r); err != nil {
+		t.Fatal(err)
+	}
+	available := func() bool {
+		p, err := client.Get[apiv1.Page[apiv1.NodeRelease]](t.Context(), c.client(), "/v1/releases", nil)
+		return err == nil && len(p.Items) == 1 && p.Items[0].Available
+	}
+	if available() {
+		t.Error("release is available before its binary was uploaded")
+	}
+	path := "/v1/release-files/" + string(file.Digest)
+	if _, err := c.at(follower).Upload(t.Context(), path, nil, bytes.NewReader(binary), file.Size, nil); err != nil {
+		t.Fatal(err)
+	}
+	c.await("the release is available", available)
+	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	if err != nil || !slices.ContainsFunc(checks.Items, func(c fleet.Check) bool {
+		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail, "expires at "+soon.UTC().Format(time.DateOnly))
+	}) {
+		t.Errorf("no warning about the expiring release list: %+v, %v", checks.Items, err)
+	}
+	for i := range c.members {
+		c.await("every member has the binary", func() bool {
+			var got bytes.Buffer
+			return c.at(i).Download(t.Context(), path, &got) == nil && bytes.Equal(got.Bytes(), binary)
+		})
 	}
 }

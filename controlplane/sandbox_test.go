@@ -17,6 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/releases"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -73,7 +74,7 @@ func reportSandbox(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	err := controlplane.CheckRuleset(t.Context(), c.members[0].config, state.New(), nil, []byte("rules"))
+	err := releases.NewEdgenode(releases.EdgenodeOptions{Path: binary, State: state.New()}).CheckRuleset(t.Context(), []byte("rules"))
 	t.Logf("KEK readable: %t (%v)", err == nil, err)
 	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 	if err != nil {

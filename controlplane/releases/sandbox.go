@@ -1,7 +1,6 @@
-package controlplane
+package releases
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -28,7 +27,7 @@ var systemRules = []landlock.Rule{
 
 // startConfined starts cmd in a Landlock sandbox, which isolates edgenode binaries from the member's keys. The process
 // can read only system files and the given files, can write only to sandboxTempDir, and cannot use TCP. Enforcement is
-// best effort: TCP is unrestricted before Linux 6.7, and there is no sandbox before 5.13. probeSandbox reports this.
+// best effort: TCP is unrestricted before Linux 6.7, and there is no sandbox before 5.13. ProbeSandbox reports this.
 func startConfined(cmd *exec.Cmd, files ...string) error {
 	return onDisposableThread(func() error {
 		if err := restrictThread(landlock.ROFiles(append(files, cmd.Path)...)); err != nil {
@@ -64,8 +63,8 @@ func restrictThread(extra ...landlock.Rule) (err error) {
 // landlockNetworkABI is the first Landlock ABI version that restricts TCP (Linux 6.7).
 const landlockNetworkABI = 4
 
-// probeSandbox confines a thread to find out whether startConfined works. The result has no name.
-func probeSandbox() fleet.Check {
+// ProbeSandbox confines a thread to find out whether edgenode binaries can be sandboxed. The result has no name.
+func ProbeSandbox() fleet.Check {
 	abi, err := ll.LandlockGetABIVersion()
 	if err == nil {
 		err = onDisposableThread(func() error { return restrictThread() })
@@ -78,16 +77,4 @@ func probeSandbox() fleet.Check {
 		return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access; restricting TCP needs Linux 6.7", abi)}
 	}
 	return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access and TCP", abi)}
-}
-
-// checkSandbox returns the result of a member's sandbox probe.
-func (m *member) checkSandbox(ctx context.Context, other fleet.Member) fleet.Check {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	c := fleet.Check{State: fleet.CheckWarn, Detail: "unknown: the member's API did not report it"}
-	if s, err := m.stats(ctx, other); err == nil && s.Sandbox.State != "" {
-		c = s.Sandbox
-	}
-	c.Name = "sandbox of " + string(other.ID)
-	return c
 }

@@ -36,9 +36,9 @@ func testUnreachable(t *testing.T, c cluster) {
 	unreachable := testenv.LoopbackIP() + ":8440"
 	c.fleetctl("--addr", unreachable, "tenant", "list").expectError(t, fleet.ExitFailure, unreachable, "cannot be reached", "FLEETCTL_ADDR")
 	run(t, "fleetctl", nil, "whoami").expectError(t, fleet.ExitFailure, "no API address", "FLEETCTL_ADDR", "--addr")
-	run(t, "fleetctl", []string{"FLEETCTL_ADDR=" + c.at(8440)}, "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown authority", "FLEETCTL_CACERT", "api-ca.crt")
+	run(t, "fleetctl", []string{"FLEETCTL_ADDR=" + c.at(8440)}, "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown CA", "FLEETCTL_CACERT", "api-ca.crt")
 	// The node CA belongs to the same cluster but does not sign the API certificate.
-	c.fleetctl("--cacert", c.path("node-ca.crt"), "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown authority", "FLEETCTL_CACERT")
+	c.fleetctl("--cacert", c.path("node-ca.crt"), "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown CA", "FLEETCTL_CACERT")
 	c.fleetctl("--cacert", c.file(), "whoami").expectError(t, fleet.ExitFailure, "no PEM certificate", "cacert")
 	c.fleetctl("--cacert", "/nonexistent/ca.crt", "whoami").expectError(t, fleet.ExitFailure, "/nonexistent/ca.crt", "cacert")
 }
@@ -46,18 +46,18 @@ func testUnreachable(t *testing.T, c cluster) {
 func testToken(t *testing.T, c cluster) {
 	for _, token := range []string{"eft1.tok-0000.c2VjcmV0", "garbage", c.token() + "x"} {
 		r := c.fleetctlAs(token, "tenant", "list")
-		r.expectError(t, fleet.ExitDenied, "token", "not known", "FLEETCTL_TOKEN")
+		r.expectError(t, fleet.ExitDenied, "token", "invalid, expired or revoked", "FLEETCTL_TOKEN")
 		r.expectAbsent(t, token)
 	}
 	c.fleetctlAs("", "tenant", "list").expectError(t, fleet.ExitDenied, "no valid API token", "FLEETCTL_TOKEN")
-	c.fleetctlAs(c.red, "tenant", "list").expectError(t, fleet.ExitDenied, "needs an operator token")
+	c.fleetctlAs(c.red, "tenant", "list").expectError(t, fleet.ExitDenied, "requires an operator token")
 }
 
 func testSettings(t *testing.T, c cluster) {
 	c.checkUnchanged(func() {
-		c.fleetctl("host", "list").expectError(t, fleet.ExitUsage, "which tenant?", "--tenant", "FLEETCTL_TENANT")
+		c.fleetctl("host", "list").expectError(t, fleet.ExitUsage, "requires a tenant", "--tenant", "FLEETCTL_TENANT")
 		c.fleetctl("tenant", "add", "Not_An_Id").expectError(t, fleet.ExitFailure, "Not_An_Id", "a-z")
-		c.fleetctl("tenant", "add", "red").expectError(t, fleet.ExitConflict, "tenant red exists already")
+		c.fleetctl("tenant", "add", "red").expectError(t, fleet.ExitConflict, "tenant red already exists")
 		c.fleetctl("tenant", "update", "red", "--allow-origin", "10.0.0").expectError(t, fleet.ExitFailure, `"10.0.0"`, "10.0.0.0/8")
 		c.fleetctl("node", "join-token", "--ttl", "16m").expectError(t, fleet.ExitFailure, "16m", "15m")
 		c.fleetctl("tenant", "delete", "red").expectError(t, fleet.ExitUsage, "--yes")
@@ -74,14 +74,14 @@ func testHosts(t *testing.T, c cluster) {
 		{"an IPv6 address in brackets", "[2001:db8::1]", []string{"is an IP address", "--origin"}},
 		{"an address with a port", "203.0.113.7:443", []string{"is an IP address", "--origin"}},
 		{"hex IP address", "0x7f.1", []string{"ends in a number"}},
-		{"the edge zone", "edge.example", []string{"belongs to the edge zone", "CNAME"}},
-		{"a name in the edge zone", "shop.edge.example", []string{"belongs to the edge zone", "CNAME"}},
+		{"the edge zone", "edge.example", []string{"is in the edge zone", "reserved"}},
+		{"a name in the edge zone", "shop.edge.example", []string{"is in the edge zone", "reserved"}},
 		{"a public suffix", "co.uk", []string{"is a public suffix", "www.co.uk"}},
 		{"a private public suffix", "github.io", []string{"is a public suffix"}},
 		{"a wildcard in the middle", "api.*.example.com", []string{"not the whole first label", "*.example.com"}},
 		{"a wildcard over a public suffix", "*.co.uk", []string{"public suffix"}},
 		{"one label", "localhost", []string{"one label", "api.example.com"}},
-		{"a URL", "https://shop.example.com/", []string{"is a URL", "host name only"}},
+		{"a URL", "https://shop.example.com/", []string{"is a URL", "only the hostname"}},
 		{"a name that is too long", strings.Repeat("abcdefgh.", 30) + "example.com", []string{"281 bytes", "limit is 253"}},
 		{"a label that is too long", strings.Repeat("a", 64) + ".example.com", []string{"1 to 63"}},
 		{"empty", "", []string{"is empty", "api.example.com"}},
@@ -148,8 +148,8 @@ func testOrigins(t *testing.T, c cluster) {
 		c.checkUnchanged(func() {
 			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "203.0.113.10").expectError(t, fleet.ExitFailure, "not a URL", "https://203.0.113.10:8443")
 			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "ftp://203.0.113.10").expectError(t, fleet.ExitFailure, "http or https")
-			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "https://x.edge.example").expectError(t, fleet.ExitFailure, "leads back to the edge")
-			c.fleetctlAs(c.red, "host", "add", "o.example.com").expectError(t, fleet.ExitUsage, "--origin is missing")
+			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "https://x.edge.example").expectError(t, fleet.ExitFailure, "points back to the edge")
+			c.fleetctlAs(c.red, "host", "add", "o.example.com").expectError(t, fleet.ExitUsage, "--origin is required")
 		})
 	})
 }
@@ -159,7 +159,7 @@ func testOtherTenantsHost(t *testing.T, c cluster) {
 		t.Fatal(r.stderr)
 	}
 	c.checkUnchanged(func() {
-		c.fleetctlAs(c.red, "host", "add", "Shop.RED.example.", "--origin", "https://203.0.113.11").expectError(t, fleet.ExitConflict, "shop.red.example exists already", "change that one")
+		c.fleetctlAs(c.red, "host", "add", "Shop.RED.example.", "--origin", "https://203.0.113.11").expectError(t, fleet.ExitConflict, "shop.red.example already exists", "update it")
 		for _, args := range [][]string{
 			{"host", "show", "shop.red.example", "--tenant", "red"},
 			{"host", "list", "--tenant", "red"},
@@ -213,7 +213,7 @@ func testRules(t *testing.T, c cluster) {
 		{"an unknown point", head + "pattern: x\nconditions:\n  - {type: equal, point: hst, value: x}\n", []string{"rule.yaml:", `"hst"`, "host", "(conditions)"}},
 		{"invalid pattern", head + "pattern: (x\n", []string{":3: ", "missing closing ): `(x`", "(pattern)"}},
 		{"pattern unsupported by RE2", head + "pattern: (?=x)\n", []string{":3: ", "invalid or unsupported Perl syntax: `(?=`", "(pattern)"}},
-		{"no pattern", head, []string{"pattern", "give 1 to 2048"}},
+		{"no pattern", head, []string{"pattern", "use 1 to 2048"}},
 		{"a pattern that is too long", head + "pattern: " + strings.Repeat("a", fleet.MaxPatternLength+1) + "\n", []string{":3: ", "2049 bytes", "1 to 2048", "(pattern)"}},
 		{"invalid YAML", "kind: [regex\n", []string{"rule.yaml:"}},
 		{"a file that is too large", strings.Repeat("#", 1<<20+1), []string{"rule.yaml", "1048576"}},

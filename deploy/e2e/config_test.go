@@ -26,7 +26,7 @@ func TestMemberConfig_ErrorNamesLineAndField(t *testing.T) {
 		{"a duration without a unit", "reap_after: 5", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
 		{"a duration out of range", "event_retention: -5h", []string{":15: ", "event_retention: ", "24h or more"}},
 		{"invalid log level", "log_level: loud", []string{":13: ", "log_level: ", "debug, info, warn or error"}},
-		{"invalid address", "api_listen: nine", []string{":5: ", "api_listen: ", "give IP:port"}},
+		{"invalid address", "api_listen: nine", []string{":5: ", "api_listen: ", "use IP:port"}},
 		{"invalid zone", "cluster_zone: not a zone", []string{":3: ", "cluster_zone: ", "edge.example.net"}},
 		{"a relative data directory", "data_dir: data", []string{":1: ", "data_dir: ", "absolute path"}},
 		{"invalid YAML", "resolvers: [", []string{"controlplane.yaml:"}},
@@ -63,7 +63,7 @@ func TestNodeConfig_ErrorNamesLineAndField(t *testing.T) {
 		{"invalid duration", "poll_interval: soon", []string{":9: ", "poll_interval: ", "not a duration such as 30s"}},
 		{"a duration without a unit", "drain_timeout: 15", []string{":9: ", "drain_timeout: ", "not a duration such as 30s"}},
 		{"invalid address", "addresses: [here]", []string{":3: ", "addresses: ", `"here"`}},
-		{"a member without a port", "control_plane: [cp1]", []string{":7: ", "control_plane: ", "give host:port"}},
+		{"a member without a port", "control_plane: [cp1]", []string{":7: ", "control_plane: ", "use host:port"}},
 		{"no members", "control_plane:", []string{":1: ", "control_plane: ", "1 to 64"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

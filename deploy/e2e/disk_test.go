@@ -167,7 +167,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	await(t, "/readyz reports the full disk", func() bool {
 		status, body := m.ready()
-		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body, "no space left") && strings.Contains(body, "free the disk and restart")
+		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body, "no space left") && strings.Contains(body, "free disk space and restart")
 	})
 	m.fleetctl("tenant", "add", "late").expectError(t, fleet.ExitFailure)
 	check := m.fleetctl("cluster", "check") // must work without a leader

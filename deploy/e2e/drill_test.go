@@ -89,7 +89,7 @@ func startDrillCluster(t *testing.T) []*service {
 			})
 		}
 		add("elsewhere")
-		m.controlplane("join", "--token", token, "--address", first.at(8440)).expectError(t, fleet.ExitFailure, "for a member of region elsewhere")
+		m.controlplane("join", "--token", token, "--address", first.at(8440)).expectError(t, fleet.ExitFailure, "for region elsewhere")
 		add(region)
 		if r := m.controlplane("join", "--token", token, "--address", first.at(8440)); r.code != 0 {
 			t.Fatal(r.stderr)
@@ -166,8 +166,8 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
 	status()
-	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").expectError(t, fleet.ExitConflict, "1 of 3 voters would remain", "no majority")
-	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").expectError(t, fleet.ExitConflict, "without m1, m2, 1 of 3 voters would remain", "--lose-majority")
+	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").expectError(t, fleet.ExitConflict, "1 of 3 voters left", "would lose quorum")
+	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").expectError(t, fleet.ExitConflict, "killing m1, m2 would lose quorum (1 of 3 voters left)", "--lose-majority")
 	ctl("drill", "run", "region-loss", "--region", "nowhere", "--yes").expectError(t, fleet.ExitNotFound, "eu-east, eu-west")
 	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --region eu-west --lose-majority")
 	if regionLoss = drill("region-loss", "--region", "eu-west", "--lose-majority", "--yes"); regionLoss.Target != "m1,m2" || regionLoss.Lost != 0 || !strings.Contains(regionLoss.Detail, "2 of 2") || kills() != 5 {
@@ -196,7 +196,7 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 func TestDrills_RequireOptIn(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	c.fleetctl("drill", "run", "leader-loss", "--yes").expectError(t, fleet.ExitConflict, "0 of 1 voters would remain")
+	c.fleetctl("drill", "run", "leader-loss", "--yes").expectError(t, fleet.ExitConflict, "0 of 1 voters left")
 	var d fleet.Drill
 	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil, apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
 		t.Fatal(err)

@@ -156,7 +156,7 @@ func (f *devFleet) checkEvents(t *testing.T, name fleet.HostName, clients []edge
 		if out := f.must(t, "rule", "explain", "--curl", "curl 'https://"+string(name)+attack(page)+"'"); !strings.Contains(out, "blocked") || !strings.Contains(out, e.Rules[0].ID) {
 			t.Errorf("rule explain output: %s", out)
 		}
-		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, "is added") || !strings.Contains(out, "it takes out findings of") {
+		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, " added; ") || !strings.Contains(out, "suppresses findings in") {
 			t.Errorf("mark-fp output: %s", out)
 		}
 		await(t, "the false positive passes", func() bool {

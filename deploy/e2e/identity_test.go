@@ -49,7 +49,7 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 		{
 			"the identity of another cluster", func(t *testing.T) { borrow(t, other.path("identity"), ours.path("identity")) },
 			fleet.ExitDenied,
-			[]string{"member certificate is not of cluster", "join again with a new token"},
+			[]string{"member certificate was not issued by cluster", "join again with a new token"},
 		},
 		{
 			"the log of another cluster", func(t *testing.T) { borrow(t, other.path("raft"), ours.path("raft")) },
@@ -59,21 +59,21 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 		{
 			"cluster.json of another cluster", func(t *testing.T) { borrow(t, other.path("cluster.json"), ours.path("cluster.json")) },
 			fleet.ExitDenied,
-			[]string{"member certificate is not of cluster", "join again"},
+			[]string{"member certificate was not issued by cluster", "join again"},
 		},
 		{"corrupt cluster.json", func(t *testing.T) {
 			rename(t, ours.path("cluster.json"), ours.path("cluster.json.own"))
 			write(t, ours.path("cluster.json"), `{"cluster":`)
-		}, fleet.ExitFailure, []string{ours.path("cluster.json"), "is damaged", "move", "aside", "join again"}},
+		}, fleet.ExitFailure, []string{ours.path("cluster.json"), "is corrupt", "move", "aside", "join again"}},
 		{
 			"missing cluster.json", func(t *testing.T) { rename(t, ours.path("cluster.json"), ours.path("cluster.json.own")) },
 			fleet.ExitNotFound,
-			[]string{ours.data(), "holds no member", "controlplane init", "controlplane join"},
+			[]string{ours.data(), "contains no member", "controlplane init", "controlplane join"},
 		},
 		{
 			"another member's id", func(*testing.T) { ours.configure("member: m2") },
 			fleet.ExitConflict,
-			[]string{ours.data(), "belongs to member m1", "configuration says m2", "correct member or data_dir"},
+			[]string{ours.data(), "belongs to member m1", "configuration specifies m2", "correct member or data_dir"},
 		},
 		{
 			"another zone", func(*testing.T) { ours.configure("cluster_zone: other.example") },
@@ -83,7 +83,7 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 		{
 			"another cluster's key-encryption key", func(*testing.T) { ours.configure("kek_file: " + other.kek) },
 			fleet.ExitDenied,
-			[]string{"does not open the secrets of cluster", "kek_file"},
+			[]string{"does not decrypt the secrets of cluster", "kek_file"},
 		},
 		{"world-readable key-encryption key", func(t *testing.T) {
 			ours.chmod(t, ours.kek, 0o644)
@@ -129,8 +129,8 @@ func TestInitAndJoin_RequireEmptyDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		write(t, m.path("thesis.txt"), "years of work")
-		m.controlplane("init").expectError(t, fleet.ExitConflict, m.data(), "not empty", "init needs an empty directory")
-		m.controlplane("join", join...).expectError(t, fleet.ExitConflict, m.data(), "not empty", "join needs an empty directory")
+		m.controlplane("init").expectError(t, fleet.ExitConflict, m.data(), "not empty", "init requires an empty directory")
+		m.controlplane("join", join...).expectError(t, fleet.ExitConflict, m.data(), "not empty", "join requires an empty directory")
 		if got := string(read(t, m.path("thesis.txt"))); got != "years of work" {
 			t.Errorf("file content changed to %q", got)
 		}
@@ -139,16 +139,16 @@ func TestInitAndJoin_RequireEmptyDirectory(t *testing.T) {
 	t.Run("twice", func(t *testing.T) {
 		c := c.forTest(t)
 		c.checkUnchanged(func() {
-			c.controlplane("init").expectError(t, fleet.ExitConflict, c.data(), "holds member m1 of cluster", "controlplane run", "another data_dir")
-			c.controlplane("join", join...).expectError(t, fleet.ExitConflict, c.data(), "holds member m1 of cluster", "another data_dir")
+			c.controlplane("init").expectError(t, fleet.ExitConflict, c.data(), "already contains member m1 of cluster", "controlplane run", "another data_dir")
+			c.controlplane("join", join...).expectError(t, fleet.ExitConflict, c.data(), "already contains member m1 of cluster", "another data_dir")
 		})
 	})
 	t.Run("init with missing settings", func(t *testing.T) {
 		m := newMember(t, "m2")
 		m.configure("cluster_zone:")
-		m.controlplane("init").expectError(t, fleet.ExitFailure, "init needs cluster_zone", "edge.example.net")
+		m.controlplane("init").expectError(t, fleet.ExitFailure, "init requires cluster_zone", "edge.example.net")
 		m.configure("kek_file:")
-		m.controlplane("init").expectError(t, fleet.ExitFailure, "init needs kek_file")
+		m.controlplane("init").expectError(t, fleet.ExitFailure, "init requires kek_file")
 		m.configure("data_dir: /proc/nothing/here")
 		m.controlplane("init").expectError(t, fleet.ExitFailure, "data_dir", "/proc/nothing/here")
 		checkAbsent(t, m.data())

@@ -48,11 +48,11 @@ func TestJoinToken_Rejected(t *testing.T) {
 	}{
 		{"none", "", fleet.ExitFailure, []string{"has no join token", fresh, "EDGEFLEET_JOIN_TOKEN"}},
 		{"garbage", "garbage", fleet.ExitFailure, []string{"not of the form efn1.", fresh}},
-		{"truncated", node[:len(node)-10], fleet.ExitFailure, []string{"cut off", fresh}},
+		{"truncated", node[:len(node)-10], fleet.ExitFailure, []string{"is truncated", fresh}},
 		{"member token", member, fleet.ExitFailure, []string{"control-plane member's join token", fresh}},
 		{"member token with node prefix", strings.Replace(member, "efm1.", "efn1.", 1), fleet.ExitDenied, []string{"not a node join token of this cluster", fresh}},
 		{"expired", expired, fleet.ExitDenied, []string{"expired", fresh}},
-		{"other cluster", foreign, fleet.ExitDenied, []string{c.at(8440), "certificate authority that the join token names", fresh}},
+		{"other cluster", foreign, fleet.ExitDenied, []string{c.at(8440), "CA pinned in the join token", fresh}},
 		{"other cluster with local pin", repinned(foreign, pin(node)), fleet.ExitDenied, []string{"not a node join token of this cluster", fresh}},
 	} {
 		t.Run("node: "+tt.name, func(t *testing.T) {
@@ -76,7 +76,7 @@ func TestJoinToken_Rejected(t *testing.T) {
 		{"node token", node, fleet.ExitFailure, []string{"not a member join token", "fleetctl cluster join-token"}},
 		{"node token with member prefix", strings.Replace(node, "efn1.", "efm1.", 1), fleet.ExitDenied, []string{"not a member join token of this cluster", "ask an operator"}},
 		{"expired", expiredMember, fleet.ExitDenied, []string{"expired", "ask an operator"}},
-		{"other cluster", foreignMember, fleet.ExitDenied, []string{c.at(8440), "certificate authority that the join token names", "new token"}},
+		{"other cluster", foreignMember, fleet.ExitDenied, []string{c.at(8440), "CA pinned in the join token", "new token"}},
 		{"other cluster with local pin", repinned(foreignMember, pin(node)), fleet.ExitDenied, []string{"not a member join token of this cluster", "ask an operator"}},
 	} {
 		t.Run("member: "+tt.name, func(t *testing.T) {
@@ -103,7 +103,7 @@ func TestJoinToken_Rejected(t *testing.T) {
 			t.Fatal(r.stderr)
 		}
 		c.checkUnchanged(func() {
-			second.controlplane("join", "--address", c.at(8440), "--token", member).expectError(t, fleet.ExitDenied, "was used already", "ask an operator for a new one")
+			second.controlplane("join", "--address", c.at(8440), "--token", member).expectError(t, fleet.ExitDenied, "was already used", "ask an operator for a new one")
 		})
 		checkAbsent(t, second.data())
 	})
@@ -141,7 +141,7 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 	before := c.specState()
 
 	second := newEdge(t, "n2", c.member)
-	second.run(token).expectError(t, fleet.ExitDenied, "was used already", "fleetctl node join-token", "start edgesupervisor again")
+	second.run(token).expectError(t, fleet.ExitDenied, "was already used", "fleetctl node join-token", "restart edgesupervisor")
 	checkAbsent(t, filepath.Join(second.dir, "data", "identity", "trust.json"))
 
 	// A second supervisor on the same directory must fail without trying to enroll.
@@ -150,7 +150,7 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 	// The ID of a live node is taken. The failed attempt must not consume the token.
 	fresh := c.must("node", "join-token")
 	duplicate := newEdge(t, "n1", c.member)
-	duplicate.run(fresh).expectError(t, fleet.ExitConflict, "node id n1 is taken", "choose another")
+	duplicate.run(fresh).expectError(t, fleet.ExitConflict, "node ID n1 is in use", "choose another")
 	if after := c.specState(); after != before {
 		t.Errorf("the state changed:\n%s\nto:\n%s", before, after)
 	}
@@ -252,7 +252,7 @@ func TestClockSkew(t *testing.T) {
 		n, err := c.enroll(c.must("node", "join-token"), "n4", time.Now())
 		c.noError(err)
 		err = n.client.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}, nil)
-		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "for itself only") {
+		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "can only report for itself") {
 			t.Errorf("got %v", err)
 		}
 	})

@@ -75,8 +75,8 @@ func (l *runbookEnv) rotateKEK() {
 			return i >= 0
 		})
 	}
-	r.expectContains(r.mustRun("fleetctl cluster kek show"), old+" seals; nothing waits")
-	r.expectContains(r.mustRun(`fleetctl cluster kek rotate --reason "yearly"`), newest+" seals")
+	r.expectContains(r.mustRun("fleetctl cluster kek show"), old+" is active; no secrets await re-encryption")
+	r.expectContains(r.mustRun(`fleetctl cluster kek rotate --reason "yearly"`), newest+" is active")
 	await(l.t, "every secret is re-encrypted", func() bool { s := l.m1.kekStatus(); return s.ActiveKey == newest && s.Waiting == 0 })
 	r.mustRun("fleetctl cluster snapshot save after-the-rotation.snapshot")
 	r.mustRun("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
@@ -92,7 +92,7 @@ func (l *runbookEnv) rotateKEK() {
 	await(l.t, "every member has only the new key", func() bool { return allHaveKEKs(l.m1.kekStatus(), 3, newest) })
 	l.m1.must("tenant", "add", "rotated")
 	await(l.t, "the cluster decrypts its secrets", func() bool {
-		return strings.Contains(l.m1.fleetctl("cluster", "check").stdout, "opens the cluster's secrets")
+		return strings.Contains(l.m1.fleetctl("cluster", "check").stdout, "decrypts the cluster's secrets")
 	})
 }
 
@@ -267,13 +267,13 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 	})
 	m3 := join("m3", first)
 	await(t, "m3 exits", func() bool { return !m3.running() })
-	if err := m3.cmd.Wait(); err == nil || !strings.Contains(m3.log.String(), "does not open the secrets of cluster") || !strings.Contains(m3.log.String(), both[1]+" seals") {
+	if err := m3.cmd.Wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") || !strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
 		t.Errorf("m3 exited with %v: %s", err, m3.log)
 	}
 	if r := m1.fleetctl("cluster", "kek", "rotate"); r.code != fleet.ExitConflict {
 		t.Errorf("rotate to the active key: %d %s", r.code, r.stderr)
 	}
-	for word, args := range map[string][]string{"cannot be dropped": {both[1], "--yes"}, "does not contain key": {both[0], "--yes"}, "say --yes": {both[1]}} {
+	for word, args := range map[string][]string{"cannot be dropped": {both[1], "--yes"}, "does not contain key": {both[0], "--yes"}, "use --yes": {both[1]}} {
 		r := run(t, "controlplane", nil, append([]string{"kek", "drop", "--file", m1.kek}, args...)...)
 		if r.code == fleet.ExitOK || !strings.Contains(r.stderr, word) || !slices.Equal(kek("list"), both[1:]) {
 			t.Errorf("drop %q: %d %s", args, r.code, r.stderr)
@@ -395,13 +395,13 @@ func TestKEK_FileMissing(t *testing.T) {
 		}
 		await(t, desc+" reports the missing key", func() bool {
 			status, body := m.ready()
-			return status == 200 && strings.Contains(body, m.kek) && strings.Contains(body, "would not after a restart")
+			return status == 200 && strings.Contains(body, m.kek) && strings.Contains(body, "which a restart would lose")
 		})
 		await(t, desc+" logs a warning", func() bool { return strings.Contains(m.log.String(), "do not restart this member") })
 		await(t, "a join token is created", func() bool { return m1.fleetctl("node", "join-token").code == fleet.ExitOK })
 		if m == m1 {
-			r.expectContains(r.tryRun("fleetctl cluster check").stdout, "key-encryption key", "would not after a restart")
-			r.expectContains(r.mustRun("fleetctl cluster kek show"), name[0]+" seals")
+			r.expectContains(r.tryRun("fleetctl cluster check").stdout, "key-encryption key", "which a restart would lose")
+			r.expectContains(r.mustRun("fleetctl cluster kek show"), name[0]+" is active")
 			r.expectContains(r.curl("http://"+m1.at(8444)+"/metrics"), "edgefleet_kek_loaded 1", "edgefleet_kek_provider_up 0")
 		}
 		write(t, m.kek, key)
@@ -441,7 +441,7 @@ func TestKEK_SystemdCredential(t *testing.T) {
 	m.start()
 	await(t, "the member reports the missing credential", func() bool {
 		_, body := m.ready()
-		return strings.Contains(body, "the systemd credential kek") && strings.Contains(body, "LoadCredential")
+		return strings.Contains(body, "systemd credential kek") && strings.Contains(body, "LoadCredential")
 	})
 	installKey()
 	await(t, "the member has its key", func() bool { return m.fleetctl("node", "join-token").code == fleet.ExitOK })

@@ -130,13 +130,13 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	if line := lineWith(c.must("node", "list"), "n1"); !strings.Contains(line, "locked") {
 		t.Errorf("node list output: %q", line)
 	}
-	if r := c.fleetctl("node", "show", "n1"); !strings.Contains(r.stdout, "key that was replaced already") {
+	if r := c.fleetctl("node", "show", "n1"); !strings.Contains(r.stdout, "renewal with a superseded key") {
 		t.Errorf("node show output: %s", r.stdout)
 	}
 	if r := c.fleetctl("audit", "list", "--object", "node/n1"); !strings.Contains(r.stdout, "node_lock") {
 		t.Errorf("audit list output: %s", r.stdout)
 	}
-	if !strings.Contains(c.log.String(), "node locked: its identity is on two machines") {
+	if !strings.Contains(c.log.String(), "locked node: identity is in use on two machines") {
 		t.Errorf("member did not log the lock: %s", c.log)
 	}
 	await(t, "the original is disconnected too", func() bool { return connected(t, original.at(9180))(0) })
@@ -154,7 +154,7 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	copied.start("")
 	await(t, "n1 is locked again", func() bool {
 		n := c.n1()
-		return n.Lock != nil && strings.Contains(n.Lock.Reason, "report at the same time")
+		return n.Lock != nil && strings.Contains(n.Lock.Reason, "two machines are reporting")
 	})
 	await(t, "both are disconnected", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
 }
@@ -307,12 +307,12 @@ func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
 	await(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
 	c.must("rule", "add", "--tenant", "red", "--kind", "vpatch", "--pattern", "second")
 	await(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
-	const reason = "the bundle has settings that node release dev does not support: upgrade it to release dev or a newer one"
+	const reason = "the bundle has settings that node release dev does not support: upgrade the node to release dev or later"
 	await(t, "the status explains why the old node is behind", status("red", reason))
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
 		t.Errorf("node show output: %s", r.stdout)
 	}
-	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "of tenant red do not load") {
+	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "failed to load the ruleset of tenant red") {
 		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")

@@ -216,7 +216,7 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	f.must(t, "host", "set", host, "--health-path", "/healthz", "--health-interval", "1s")
 	origins[0].stop()
 	await(t, "every node has ejected the origin", func() bool { return len(f.ejections(t, host, origins[0].url())) == len(vs) })
-	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()), "out at 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "out") {
+	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()), "ejected on 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "ejected") {
 		t.Errorf("origin health output:\n%s", text)
 	}
 	for _, v := range vs {

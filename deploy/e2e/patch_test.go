@@ -223,7 +223,7 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 		"openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2", "liba=1.1")
 	mustShell(sign)
 	r.mustRun("fleetctl release publish releases.json")
-	r.expectContains(r.mustRun("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes", "there is no way back")
+	r.expectContains(r.mustRun("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes", "cannot be rolled back")
 	r.mustRun("fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'")
 	if failed := p.awaitRollout(fleet.NodeRolloutFailed); failed.Cause != fleet.CauseCanaryFailed || !strings.Contains(failed.Detail, "Version '1.1' for 'liba' was not found") {
 		t.Errorf("got cause %s: %s", failed.Cause, failed.Detail)

@@ -71,7 +71,7 @@ func TestMember_PortInUse(t *testing.T) {
 		second := m
 		second.ip = testenv.LoopbackIP()
 		second.configure()
-		second.controlplane("run").expectError(t, fleet.ExitConflict, "in use by another process", "stop the controlplane")
+		second.controlplane("run").expectError(t, fleet.ExitConflict, "in use by another process", "stop that controlplane")
 		m.must("tenant", "show", "red")
 	})
 }

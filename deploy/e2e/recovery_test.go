@@ -229,7 +229,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	d.do("kill", "m2", "m3")
 	d.do("kill", "m1")
 	peers := "m1=" + strings.Replace(d.Members[0].API, ":8440", ":8441", 1)
-	if r := run(t, "controlplane", nil, "recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery); r.code != fleet.ExitFailure || !strings.Contains(r.stderr, "Left out: [m2 m3]") || !strings.Contains(r.stderr, "say --yes. Nothing was changed") {
+	if r := run(t, "controlplane", nil, "recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery); r.code != fleet.ExitFailure || !strings.Contains(r.stderr, "Excluded members: [m2 m3]") || !strings.Contains(r.stderr, "no terminal for confirmation: use --yes") {
 		t.Errorf("recover without --yes: %d %s", r.code, r.stderr)
 	}
 	d.must("recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery, "--yes")

@@ -38,7 +38,7 @@ func (d *loadedFleet) setWaves(bakes ...int) {
 	}
 	file := filepath.Join(d.t.TempDir(), "policy.json")
 	write(d.t, file, string(b))
-	d.rollout(fleet.ExitOK, "releases reach group default", "policy", "default", "--file", file)
+	d.rollout(fleet.ExitOK, "rollout policy of group default updated", "policy", "default", "--file", file)
 }
 
 // awaitRollout waits until the latest rollout satisfies ok.
@@ -115,41 +115,41 @@ func TestRollouts_OperatorActions(t *testing.T) {
 
 	// Pause the first rollout midway, then promote it past a long bake.
 	d.setWaves(0, 600, 0)
-	d.rollout(fleet.ExitOK, "of release 1.0.1 has begun", "start", "1.0.1", "--reason", "ticket 1")
+	d.rollout(fleet.ExitOK, "of release 1.0.1 started", "start", "1.0.1", "--reason", "ticket 1")
 	d.awaitRollout("is switching its canary", isSwitching)
-	d.rollout(fleet.ExitOK, "is paused: nodes that switch finish, and no others begin", "pause", "--reason", "the shop is slow")
-	d.rollout(fleet.ExitConflict, "it is paused", "promote")
+	d.rollout(fleet.ExitOK, "is paused: node updates in progress will finish, and no new ones start", "pause", "--reason", "the shop is slow")
+	d.rollout(fleet.ExitConflict, "in state paused", "promote")
 	d.checkHeld()
-	d.rollout(fleet.ExitOK, "goes on", "resume")
+	d.rollout(fleet.ExitOK, "is active", "resume")
 	d.awaitRollout("is baking the second node", func(r fleet.NodeRollout) bool { return r.Wave == 1 && !r.BakeUntil.IsZero() })
 	d.rollout(fleet.ExitTimeout, "is not succeeded", "wait", "--timeout", "1s")
-	d.rollout(fleet.ExitOK, "goes on: no verdict is waited for", "promote", "--reason", "no traffic at night")
+	d.rollout(fleet.ExitOK, "is active: not waiting for a verdict", "promote", "--reason", "no traffic at night")
 	d.rollout(fleet.ExitOK, "succeeded", "wait")
 	d.checkRelease("1.0.1")
 	d.ctl("release", "promote", "1.0.1")
 
 	// Freeze the second rollout midway and roll it back.
 	d.setWaves(0, 0, 0)
-	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
+	d.rollout(fleet.ExitOK, "of release 1.0.2 started", "start", "1.0.2")
 	d.awaitRollout("is switching its canary", isSwitching)
 	d.ctl("freeze", "add", "--for", "1h", "--reason", "the sale")
 	d.checkHeld()
 	d.rollout(fleet.ExitOK, "frozen (freeze: freeze", "status")
-	d.rollout(fleet.ExitUsage, "say --yes", "rollback")
+	d.rollout(fleet.ExitUsage, "use --yes", "rollback")
 	d.rollout(fleet.ExitRolledBack, "rolled_back (operator: ticket 2)", "rollback", "--yes", "--wait", "--reason", "ticket 2")
 	d.checkRelease("1.0.1")
 
 	// The freeze also holds the next rollout. Roll that back after it has completed.
-	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
+	d.rollout(fleet.ExitOK, "of release 1.0.2 started", "start", "1.0.2")
 	d.awaitRollout("waits", func(r fleet.NodeRollout) bool { return r.State == fleet.NodeRolloutReady })
-	d.rollout(fleet.ExitOK, "waits: freeze", "status")
+	d.rollout(fleet.ExitOK, "waiting: freeze", "status")
 	freeze, _, _ := strings.Cut(strings.Split(d.ctl("freeze", "list"), "\n")[1], " ")
 	d.ctl("freeze", "lift", freeze)
 	d.rollout(fleet.ExitOK, "succeeded", "status", "-w")
 	d.checkRelease("1.0.2")
 	d.rollout(fleet.ExitRolledBack, "rolled_back (operator: ticket 3)", "rollback", "--yes", "--wait", "--reason", "ticket 3")
 	d.checkRelease("1.0.1")
-	d.rollout(fleet.ExitConflict, "it is rolled_back, and cannot be undone now", "rollback", "--yes")
+	d.rollout(fleet.ExitConflict, "in state rolled_back: its state or another rollout in progress prevents a rollback", "rollback", "--yes")
 	d.checkTraffic()
 	d.testStuckRollback()
 	d.testHybridUpgrade()
@@ -159,13 +159,13 @@ func TestRollouts_OperatorActions(t *testing.T) {
 func (d *loadedFleet) testStuckRollback() {
 	d.t.Helper()
 	d.setWaves(600, 0)
-	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
+	d.rollout(fleet.ExitOK, "of release 1.0.2 started", "start", "1.0.2")
 	var canary string
 	d.awaitRollout("is baking its canary", func(r fleet.NodeRollout) bool {
 		canary = string(r.NodeUpdates[0].Node)
 		return !r.BakeUntil.IsZero()
 	})
-	d.rollout(fleet.ExitOK, "goes on", "throttle", "--max-unavailable", "1", "--bake", "1h")
+	d.rollout(fleet.ExitOK, "is active", "throttle", "--max-unavailable", "1", "--bake", "1h")
 	d.awaitRollout("bakes for an hour", func(r fleet.NodeRollout) bool { return r.Policy.Waves[0].Bake == 3600 })
 	d.rollout(fleet.ExitOK, "is cancelled", "abort", "--yes", "--reason", "ticket 8")
 	d.do("kill", canary)

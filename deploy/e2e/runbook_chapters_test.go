@@ -178,7 +178,7 @@ func (l *runbookEnv) dnsWithdrawal() {
 	w.mustRun("fleetctl node uncordon NODE", "NODE", "n1")
 	w.expectContains(w.tryRun("fleetctl region withdraw REGION --reason 'no power'", "REGION", "eu-1").stderr, "no healthy node of group default is left")
 	w.expectContains(w.tryRun("fleetctl region restore REGION", "REGION", "eu-1").stderr, "is not withdrawn")
-	w.expectContains(w.mustRun("fleetctl node weight NODE 5 --reason 'half the size'", "NODE", "n1"), "weight 5")
+	w.expectContains(w.mustRun("fleetctl node weight NODE 5 --reason 'half the size'", "NODE", "n1"), "weight of node n1 set to 5")
 }
 
 func (l *runbookEnv) hostsAndRules() {
@@ -218,7 +218,7 @@ func (l *runbookEnv) badRules() {
 	blocked.mustRun("fleetctl event list --tenant TENANT", "TENANT", "acme")
 	for _, command := range []string{"fleetctl event mark-fp --tenant TENANT EVENT --dry-run", "fleetctl event mark-fp --tenant TENANT EVENT --comment 'ticket 7'"} {
 		// this test sends no attacks
-		blocked.expectContains(blocked.tryRun(command, "TENANT", "acme", "EVENT", "n1:0123456789abcdef:17").stderr, "there is no event")
+		blocked.expectContains(blocked.tryRun(command, "TENANT", "acme", "EVENT", "n1:0123456789abcdef:17").stderr, `event "n1:0123456789abcdef:17" does not exist`)
 	}
 	blocked.mustRun(`fleetctl rule add --tenant TENANT --kind disable_attack_type --attack-types sqli --point '[["get","q"]]' --expires 30d --comment 'ticket 7'`, "TENANT", "acme")
 	blocked.mustRun("fleetctl rule suggest --tenant TENANT", "TENANT", "acme")
@@ -241,10 +241,10 @@ func (l *runbookEnv) badRules() {
 func (l *runbookEnv) ipLists() {
 	l.m1.must("iplist", "add", "--tenant", "acme", "deny", "203.0.113.7", "--reason", "a mistake")
 	r, vars := l.chapterOn("An address was blocked by mistake", l.m1, l.m1.env()), []string{"TENANT", "acme"}
-	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "on the list deny", "a mistake")
+	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "on the deny list", "a mistake")
 	r.expectContains(r.mustRun("fleetctl iplist history --tenant TENANT 203.0.113.7", vars...), "a mistake")
 	r.mustRun("fleetctl iplist delete --tenant TENANT 203.0.113.7", vars...)
-	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the list allow")
+	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the allow list")
 	await(l.t, "the lists are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme", "--kind", "lists").code == fleet.ExitOK
 	})
@@ -267,7 +267,7 @@ func (l *runbookEnv) webhook() {
 	r.expectContains(l.m1.fleetctl(add...).stderr, "not public", "--allow-target")
 	r.mustRun("fleetctl tenant update TENANT --allow-target CIDR", vars...)
 	r.expectContains(l.m1.must(add...), "whsec_")
-	r.expectContains(r.mustRun("fleetctl integration test --tenant TENANT NAME", vars...), "took the event")
+	r.expectContains(r.mustRun("fleetctl integration test --tenant TENANT NAME", vars...), "test event for siem delivered")
 	l.m1.must("integration", "disable", "--tenant", "acme", "siem")
 	r.expectContains(r.mustRun("fleetctl integration list --tenant TENANT", vars...), "siem", "disabled")
 	r.mustRun("fleetctl integration enable --tenant TENANT NAME", vars...)
@@ -281,11 +281,11 @@ func (l *runbookEnv) webhook() {
 func (l *runbookEnv) caOutage() {
 	vars := []string{"TENANT", "acme", "HOST", "www.acme.example"}
 	down := l.chapterOn("The CA is unavailable", l.m1, l.m1.env())
-	down.expectContains(down.mustRun("fleetctl cert budget"), "AUTHORITY", "0 orders wait")
+	down.expectContains(down.mustRun("fleetctl cert budget"), "CA ", "BUDGET", "0 orders are waiting")
 	down.expectContains(down.tryRun("fleetctl cluster check").stdout, "certificate authorities")
 	down.expectContains(down.mustRun("fleetctl cluster status"), "m1")
 	failing := l.chapterOn("Renewals are failing", l.m1, l.m1.env())
-	failing.expectContains(failing.mustRun("fleetctl cert budget"), "orders wait")
+	failing.expectContains(failing.mustRun("fleetctl cert budget"), "orders are waiting")
 	failing.expectContains(failing.mustRun("fleetctl host list --tenant TENANT", vars...), "www.acme.example")
 	failing.expectContains(failing.mustRun("fleetctl cert list"), "HOST")
 	failing.expectContains(failing.mustRun("fleetctl cluster kek show"), "m1")
@@ -299,12 +299,12 @@ func (l *runbookEnv) manualCertificates() {
 	customerCA := newTestCA(l.t, "of the customer")
 	l.writeCert("own", customerCA, customerCA.issue("www.acme.example", x509.ExtKeyUsageServerAuth))
 	r := l.chapterOn("Upload certificates", l.m1, l.m1.env())
-	r.expectContains(r.mustRun("fleetctl cert upload --tenant TENANT HOST --cert fullchain.pem --key privkey.pem", append(vars, "fullchain.pem", "own.pem", "privkey.pem", "own.key")...), "is stored and on its way")
+	r.expectContains(r.mustRun("fleetctl cert upload --tenant TENANT HOST --cert fullchain.pem --key privkey.pem", append(vars, "fullchain.pem", "own.pem", "privkey.pem", "own.key")...), "certificate of www.acme.example uploaded")
 	r.expectContains(r.mustRun("fleetctl cert show --tenant TENANT HOST", vars...), "uploaded", "of the customer")
 	r.expectContains(r.mustRun("fleetctl cert list --expiring 14d"), "HOST")
-	r.expectContains(r.tryRun("fleetctl cert revoke --tenant TENANT HOST --yes --reason 'the key was in a public repository'", vars...).stderr, "was uploaded", "upload its successor")
+	r.expectContains(r.tryRun("fleetctl cert revoke --tenant TENANT HOST --yes --reason 'the key was in a public repository'", vars...).stderr, "was uploaded", "replace it with 'fleetctl cert upload")
 	r.mustRun("fleetctl cert remove --tenant TENANT HOST --yes", vars...)
-	l.chapterOn("Renewals are failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant", "acme", "www.acme.example").stdout, "for it was removed")
+	l.chapterOn("Renewals are failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant", "acme", "www.acme.example").stdout, "because it was removed")
 }
 
 // writeCert writes a certificate chain and its key to the working directory.

@@ -72,7 +72,7 @@ func (l *runbookEnv) lostQuorum() {
 	none := l.chapterOn("No leader", l.m1, l.m1.env())
 	none.expectContains(none.tryRun("fleetctl cluster check").stdout, "m2", "fail")
 	r := l.chapterOn("Lost quorum", l.m1, l.m1.env())
-	r.expectContains(r.mustRun("fleetctl cluster status --addr MEMBER:8440", "MEMBER", l.m1.ip), "log index", ", of term ")
+	r.expectContains(r.mustRun("fleetctl cluster status --addr MEMBER:8440", "MEMBER", l.m1.ip), "log index", " (term ")
 	r.mustRun("systemctl stop edgefleet-controlplane")
 	r.mustRun("cp -a /var/lib/edgefleet/controlplane /var/lib/edgefleet/controlplane.before")
 	r.mustRun("controlplane recover --config /etc/edgefleet/controlplane.yaml --peers m1=203.0.113.1:8441 --recovery-key recovery.key",

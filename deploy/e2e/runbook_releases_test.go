@@ -34,7 +34,7 @@ func (l *runbookEnv) releases() {
 	await(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
 	r.expectContains(r.mustRun("fleetctl release list"), "1.4.2", "linux/amd64")
 	l.rollouts()
-	r.expectContains(r.mustRun("fleetctl release export releases.tar"), "has the releases 1.4.2")
+	r.expectContains(r.mustRun("fleetctl release export releases.tar"), "with releases 1.4.2")
 	r.expectContains(r.mustRun("fleetctl release import releases.tar --trust root.json"), "published: 1.4.2")
 	r.mustRun("fleetctl release eol 1.3.0 --at 2027-06-30", "1.3.0", "1.4.2")
 
@@ -53,7 +53,7 @@ func (l *runbookEnv) releases() {
 
 	r.mustRun("fleetctl release key rotate releases.json")
 	r.mustRun("fleetctl release withdraw releases.json 1.4.2")
-	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr, "may sign neither") {
+	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr, "not authorized to sign the root or releases") {
 		l.t.Errorf("the stolen key can still sign: %s%s", rejected.stdout, rejected.stderr)
 	}
 	l.sign(r, "anna", "dora")
@@ -104,17 +104,17 @@ func (l *runbookEnv) managedRules() {
 		l.t.Errorf("check of an unsigned release: exit code %d: %s", rejected.code, rejected.stderr)
 	}
 	r.mustRun("fleetctl ruleset sign ruleset.json --key release.key")
-	r.expectContains(r.mustRun("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "1.4.0 load")
+	r.expectContains(r.mustRun("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "loaded managed rules 1.4.0")
 	r.mustRun("fleetctl ruleset publish ruleset.json")
-	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 has begun")
+	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 started")
 	await(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
 	r.expectContains(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
-	r.expectContains(r.mustRun("fleetctl ruleset compare 1.4.0 ruleset.json"), "no difference")
+	r.expectContains(r.mustRun("fleetctl ruleset compare 1.4.0 ruleset.json"), "no differences")
 	r.expectContains(r.mustRun("fleetctl ruleset list"), "1.4.0", "default")
 	r.mustRun("fleetctl host set --tenant TENANT HOST --threshold 10", "TENANT", "acme", "HOST", "www.acme.example")
 	await(l.t, "the node runs the release, and has the host's threshold", func() bool {
 		out := r.shell(strings.NewReplacer(node...).Replace(explain)).stdout
-		return strings.Contains(out, "1.4.0, paranoia level 1") && strings.Contains(out, "5, malicious from 10")
+		return strings.Contains(out, "1.4.0, paranoia level 1") && strings.Contains(out, "5, threshold 10")
 	})
 	r.expectContains(r.mustRun(explain, node...), "rule 945900", "Magic word", "passed")
 	r.mustRun("fleetctl ruleset withdraw VERSION --reason 'blocks uploads' --yes", "VERSION", "1.4.0")

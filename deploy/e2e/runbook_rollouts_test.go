@@ -34,7 +34,7 @@ func (l *runbookEnv) rollouts() {
 	r.mustRun("fleetctl freeze add --for 72h --reason 'the sale'")
 	r.mustRun("fleetctl rollout start 1.4.2 --group default --plan PLAN --reason 'ticket 7'", "PLAN", id)
 	await(l.t, "the rollout waits", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "ready") })
-	r.expectContains(r.mustRun("fleetctl rollout status"), "waits: freeze", "the sale", "ticket 7")
+	r.expectContains(r.mustRun("fleetctl rollout status"), "waiting: freeze", "the sale", "ticket 7")
 	freeze, _, _ := strings.Cut(strings.Split(r.mustRun("fleetctl freeze list"), "\n")[1], " ")
 	r.mustRun("fleetctl freeze lift FREEZE", "FREEZE", freeze)
 	if res := r.tryRun("fleetctl rollout status -w"); res.code != fleet.ExitRolledBack {
@@ -47,7 +47,7 @@ func (l *runbookEnv) rollouts() {
 		"fleetctl rollout throttle --max-unavailable 1 --bake 1h",
 		"fleetctl rollout retry --reason 'disk space was freed'", "fleetctl rollout rollback --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
 	} {
-		if rejected := r.tryRun(command); rejected.code != fleet.ExitConflict || !strings.Contains(rejected.stderr, "it is rolled_back") {
+		if rejected := r.tryRun(command); rejected.code != fleet.ExitConflict || !strings.Contains(rejected.stderr, "in state rolled_back") {
 			l.t.Errorf("%s: exit code %d: %s%s", command, rejected.code, rejected.stdout, rejected.stderr)
 		}
 	}
@@ -64,9 +64,9 @@ func (l *runbookEnv) rings(r *chapterRunner) {
 	r.expectContains(r.mustRun("fleetctl node label n1 tier=internal"), "has tier=internal")
 	r.expectContains(r.mustRun("fleetctl node show n1"), "tier=internal", "supervisor")
 	r.expectContains(r.tryRun("fleetctl release promote 1.4.2").stderr, "no rollout of release 1.4.2 has succeeded in ring 0")
-	_, lift, _ := strings.Cut(r.mustRun("fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'"), "lift it with: ")
+	_, lift, _ := strings.Cut(r.mustRun("fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'"), "to lift it, run: ")
 	r.expectContains(r.shell("fleetctl rollout plan 1.4.2").stdout, "ticket 8")
-	r.expectContains(r.shell(lift).stdout, "is lifted")
+	r.expectContains(r.shell(lift).stdout, " lifted")
 	r.mustRun("fleetctl tenant update-policy --tenant TENANT --ring 2 --window 'sat,sun 02:00-05:00'", "TENANT", "acme")
 	r.expectContains(r.mustRun("fleetctl tenant update-policy --tenant TENANT --hold 720h --pin 1.4.2", "TENANT", "acme"), "sat,sun", "1.4.2")
 	r.expectContains(r.shell("fleetctl rollout plan 1.4.2").stdout, "is in ring 2")

@@ -199,7 +199,7 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	if s := u.status(m2); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
 		t.Errorf("during the upgrade: format %d, older members %v", s.Format, s.OlderMembers)
 	}
-	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "members that understand no newer one: m1,m3") {
+	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "upgrade blocked by older members: m1,m3") {
 		t.Errorf("cluster status output: %s", r.stdout)
 	}
 	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock needs log format 2", "the members m1, m3 understand 1", "upgrade them")
@@ -222,7 +222,7 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	u.await("every member supports the new format", func() bool {
 		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m).Format != 2 })
 	})
-	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "nothing to unlock")
+	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node n1 is not locked")
 	if err := u.createTwice("open"); err != nil {
 		t.Errorf("repeated request was not replayed: %v", err)
 	}

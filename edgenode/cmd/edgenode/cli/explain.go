@@ -173,7 +173,7 @@ func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine 
 func printExplanation(w io.Writer, x sample.Result) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	m := x.Managed
-	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, malicious from %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
+	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, threshold %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
 	if x.Reason != "" {
 		_, _ = fmt.Fprintf(t, "reason\t%s\n", x.Reason)
 	}

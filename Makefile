@@ -7,7 +7,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 MODULE := github.com/edgefleet/edgefleet
 # Every target uses the same compiler flags, so that all of them share Go's build cache.
 export GOFLAGS := $(sort $(shell go env GOFLAGS) -trimpath)
-LDFLAGS := -X $(MODULE)/observability.Version=$(VERSION) -X $(MODULE)/controlplane/cmd/fleetctl/cli.version=$(VERSION)
+LDFLAGS := -X $(MODULE)/fleet/sys/buildinfo.Version=$(VERSION) -X $(MODULE)/controlplane/cmd/fleetctl/cli.version=$(VERSION)
 BUILD := go build -ldflags '$(LDFLAGS)' -o $(BIN)/
 # The binaries of the demo. badnode is the worker that `devfleet release --bad` publishes.
 DEMO := ./controlplane/cmd/controlplane ./controlplane/cmd/fleetctl ./edgenode/cmd/edgenode ./edgenode/cmd/edgesupervisor \

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -29,7 +29,7 @@ const reannounceAfter = 5 * time.Second
 // announce sends this member's addresses to the cluster until they are registered, and again after a long period
 // without a leader. A removed member receives no more Raft traffic, so this is how it learns of its removal and exits.
 func (m *member) announce(ctx context.Context) error {
-	self := m.config.advertised(observability.Version)
+	self := m.config.advertised(buildinfo.Version)
 	lastErr := ""
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
 		if m.isRegistered(self) {

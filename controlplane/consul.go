@@ -19,6 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -197,7 +198,7 @@ func (m *member) memberService(self fleet.Member, isLeader bool) discovery.Servi
 	host, port := splitPort(self.API)
 	s := discovery.Service{
 		Name: m.config.Consul.MemberService, Object: string(self.ID), Address: host, Port: port, Tags: slices.Clone(m.config.Consul.Tags),
-		Meta:   map[string]string{"version": observability.Version, "zone": string(m.trust.Zone), "dns": self.DNS},
+		Meta:   map[string]string{"version": buildinfo.Version, "zone": string(m.trust.Zone), "dns": self.DNS},
 		Status: discovery.Passing, Output: "ready",
 	}
 	if isLeader {

@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -136,7 +137,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 	tok, text := api.NewToken(fleet.Token{
 		Role: fleet.RoleOperator, Comment: "created by init", Owner: fleet.OwnerUser, CreatedBy: fleet.OwnerUser,
 	})
-	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(observability.Version), Token: tok}
+	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(buildinfo.Version), Token: tok}
 	owner := command.UserPut{Put: command.Put{Create: true}, ID: fleet.OwnerUser, Activated: true, Spec: fleet.UserSpec{
 		Name: "first administrator", Roles: []fleet.RoleName{fleet.RoleAdministrator},
 	}}

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -46,7 +46,7 @@ func Join(ctx context.Context, c Config, token, address string) (cluster fleet.C
 		return "", err
 	}
 	got, err := client.Post[apiv1.MemberJoined](ctx, cl, "/v1/cluster/join", apiv1.MemberJoin{
-		Token: token, Member: c.advertised(observability.Version), CSR: string(csr), APICSR: string(apiCSR), Sent: time.Now().UTC(),
+		Token: token, Member: c.advertised(buildinfo.Version), CSR: string(csr), APICSR: string(apiCSR), Sent: time.Now().UTC(),
 	})
 	if err != nil {
 		return "", err

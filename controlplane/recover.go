@@ -19,6 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -218,7 +219,7 @@ func (c Config) restore(out *FromSnapshot, loaded backup.Loaded, opts RecoverOpt
 		return err
 	}
 	tok, text := api.NewToken(fleet.Token{Role: fleet.RoleOperator, Comment: "created by init from a snapshot"})
-	self := c.advertised(observability.Version)
+	self := c.advertised(buildinfo.Version)
 	self.Join = join
 	cmd := command.IncarnationStart{
 		Cause: fleet.IncarnationByRestore, Snapshot: backup.Origin(loaded.Envelope), Members: []fleet.Member{self}, Token: tok,

@@ -29,10 +29,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
-
-// Version is the version of the binary, set by the linker.
-var Version = "dev"
 
 // scope is the OpenTelemetry instrumentation scope.
 const scope = "github.com/edgefleet/edgefleet"
@@ -137,7 +135,7 @@ func build(log *slog.Logger, o Options, e exporters) (*Telemetry, error) {
 	res, err := resource.Merge(resource.Default(), resource.NewSchemaless(
 		attribute.String("service.name", o.Service),
 		attribute.String("service.instance.id", o.Instance),
-		attribute.String("service.version", Version),
+		attribute.String("service.version", buildinfo.Version),
 	))
 	if err != nil {
 		return nil, fmt.Errorf("build telemetry resource: %w", err)
@@ -167,7 +165,7 @@ func build(log *slog.Logger, o Options, e exporters) (*Telemetry, error) {
 		instruments: newInstruments(meters.Meter(scope)), registry: registry, meters: meters, traces: traces,
 	}
 	t.Gauge("edgefleet_build_info", func() []Sample {
-		return []Sample{{Value: 1, Attrs: []attribute.KeyValue{attribute.String("version", Version)}}}
+		return []Sample{{Value: 1, Attrs: []attribute.KeyValue{attribute.String("version", buildinfo.Version)}}}
 	})
 	return t, nil
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -53,7 +53,7 @@ func write(w io.Writer, s Source, throttle func(io.Writer) io.Writer) (snapshot.
 		return snapshot.Envelope{}, fleet.NewError(fleet.ErrUnavailable, "cluster", "member %s has no state yet", s.Member)
 	}
 	e := snapshot.Envelope{
-		Cluster: c.ID, Incarnation: c.Incarnation, Index: s.View.Index(), Term: s.Term, Time: s.Now.UTC(), Member: s.Member, Software: observability.Version,
+		Cluster: c.ID, Incarnation: c.Incarnation, Index: s.View.Index(), Term: s.Term, Time: s.Now.UTC(), Member: s.Member, Software: buildinfo.Version,
 	}
 	seal := func(digest string) (fleet.Sealed, error) {
 		return s.Keys.Sealer.Seal([]byte(digest), keyring.SnapshotAAD(c.ID))

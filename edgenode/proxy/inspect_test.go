@@ -23,7 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 // newKeywordEdge starts an edge whose Inspector flags requests with "attack" in the target or inspected body, and
@@ -95,7 +95,7 @@ func TestEvent_CompletedAndReportedOnce(t *testing.T) {
 			}
 			ev.Time, ev.TraceID = time.Time{}, ""
 			want := fleet.Event{
-				NodeID: "n1", Region: "eu", Software: observability.Version, Tenant: "tenant-a", Host: hostName, Ruleset: fleet.Version{Incarnation: 1, Generation: 7},
+				NodeID: "n1", Region: "eu", Software: buildinfo.Version, Tenant: "tenant-a", Host: hostName, Ruleset: fleet.Version{Incarnation: 1, Generation: 7},
 				RequestID: a.Header.Get("X-Request-Id"), Type: "sqli", Status: fleet.Monitored, Path: "*", ClientIP: "127.0.0.1", ResponseStatus: 418,
 			}
 			if mode == fleet.ModeBlock {

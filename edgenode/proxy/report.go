@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 const (
@@ -123,7 +123,7 @@ func (x *exchange) flushEvents() {
 	}
 	for _, ev := range f.events {
 		ev.RequestID, ev.ResponseStatus, ev.Time = x.id, f.status, x.start.UTC()
-		ev.NodeID, ev.Region, ev.Software = o.Node, o.Region, observability.Version
+		ev.NodeID, ev.Region, ev.Software = o.Node, o.Region, buildinfo.Version
 		ev.Ruleset = x.snapshot.Versions[fleet.ManifestRuleset]
 		if o.Geolocate != nil {
 			ev.Country = o.Geolocate(x.client.Addr()).Country

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 const (
@@ -203,7 +203,7 @@ func (s *Session) sendUsage(ctx context.Context) {
 
 func (s *Session) report() fleet.Report {
 	return fleet.Report{
-		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: observability.Version, Format: fleet.BundleFormat,
+		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: buildinfo.Version, Format: fleet.BundleFormat,
 		Serving: s.options.Serving(), Manifests: s.options.Store.Reports(), Counters: s.counters(),
 		MissingCertificates: s.options.MissingCertificates(), EjectedOrigins: s.options.EjectedOrigins(), Rejected: s.options.Rejected(), Spooled: s.options.Spooled(),
 		Supervisor: s.options.SupervisorReport(), HealthMetrics: s.options.HealthMetrics(), Uninspected: s.options.Uninspected(),

@@ -16,6 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 	"github.com/edgefleet/edgefleet/fleet/rules"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/alpn"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -35,7 +36,7 @@ const maxAllowedOrigins = 64
 type newerFormatError struct{ format int }
 
 func (newerFormatError) Error() string {
-	return fmt.Sprintf("the bundle has settings that node release %s does not support", observability.Version)
+	return fmt.Sprintf("the bundle has settings that node release %s does not support", buildinfo.Version)
 }
 
 // decode decodes a bundle into v. format must point to v's format field. A newerFormatError takes precedence over

@@ -15,7 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -92,7 +92,7 @@ func enroll(ctx context.Context, o Options) error {
 	for wait := enrollRetry; ; wait = min(2*wait, enrollRetryMax) {
 		request := fleet.EnrollRequest{
 			Token: token, Node: o.Config.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Config.Addresses, Sent: time.Now(),
-			Software: observability.Version,
+			Software: buildinfo.Version,
 		}
 		var r fleet.EnrollResponse
 		err := client.postAny(ctx, o.Config.ControlPlane, "/v1/edge/enroll", request, &r)

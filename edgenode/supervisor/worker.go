@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 const (
@@ -232,7 +232,7 @@ func (w *workerManager) publishReport() {
 func (w *workerManager) report() fleet.SupervisorReport {
 	j := w.disk.Journal()
 	r := fleet.SupervisorReport{
-		Version: observability.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
+		Version: buildinfo.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
 		Assignment: j.Assignment.Version, State: j.State, Since: j.Since, Reason: j.Reason[:min(len(j.Reason), maxReasonBytes)],
 	}
 	if s := w.system.Load(); s != nil {

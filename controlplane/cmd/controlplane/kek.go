@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 const defaultKEKFile = "/etc/edgefleet/kek"

@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 func main() {

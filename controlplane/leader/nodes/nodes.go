@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 // Options configures a Loop.
@@ -235,7 +235,7 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 	next := fleet.NodeObserved{State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format, Serving: r.Serving, Supervisor: before.Supervisor}
 	for _, b := range r.Rejected {
 		if b.RequiredFormat > 0 {
-			b.Reason += fmt.Sprintf(": upgrade the node to release %s or later", observability.Version)
+			b.Reason += fmt.Sprintf(": upgrade the node to release %s or later", buildinfo.Version)
 		}
 		next.Rejected = append(next.Rejected, b)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/rollout"
 )
@@ -169,7 +170,7 @@ func (l *CanaryLoop) step(ctx context.Context, obs *canaryObserver) (time.Durati
 		}
 		steps, remaining := rollout.Group{
 			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Evidence: obs.evidence(),
-			Policy: v.Updates(g.Name).Policy, RequiredFormats: requiredFormats(v, g.Name, changes[g.Name]), Release: observability.Version,
+			Policy: v.Updates(g.Name).Policy, RequiredFormats: requiredFormats(v, g.Name, changes[g.Name]), Release: buildinfo.Version,
 		}.Advance(now)
 		if err := l.advance(ctx, steps); err != nil {
 			return 0, err

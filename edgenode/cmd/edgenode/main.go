@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/edgefleet/edgefleet/edgenode/cmd/edgenode/cli"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 func main() { os.Exit(program.Execute(context.Background(), cli.Command(nil))) }

@@ -16,8 +16,8 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/program"
 )
 
 // tokenEnv is the environment variable that provides the join token if no file is configured.

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 func main() {

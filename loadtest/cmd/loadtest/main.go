@@ -17,6 +17,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 	"github.com/edgefleet/edgefleet/loadtest/ca"
 	"github.com/edgefleet/edgefleet/loadtest/controlplane"
 	"github.com/edgefleet/edgefleet/loadtest/events"
@@ -31,8 +33,6 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/static"
 	"github.com/edgefleet/edgefleet/loadtest/swarm"
 	"github.com/edgefleet/edgefleet/loadtest/upgrade"
-	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/program"
 )
 
 func main() {
@@ -194,7 +194,7 @@ func runScenario(ctx context.Context, s scenario, o harness.Options) (rep *repor
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, e.Close()) }()
-	rep = &report.Report{Scenario: s.name, Short: o.Short, Started: time.Now().UTC(), Commit: observability.Version, Machine: report.ThisMachine(e.Dir)}
+	rep = &report.Report{Scenario: s.name, Short: o.Short, Started: time.Now().UTC(), Commit: buildinfo.Version, Machine: report.ThisMachine(e.Dir)}
 	err = s.run(ctx, e, rep)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)

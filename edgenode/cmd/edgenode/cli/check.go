@@ -19,8 +19,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
 	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/program"
 )
 
 const checkLong = "Load a bundle with the same code and limits as a node, and report whether the node would accept it.\n\n" +

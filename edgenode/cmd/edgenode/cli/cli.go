@@ -18,8 +18,8 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/program"
 )
 
 // Command returns the edgenode root command. If alter is not nil, it modifies the worker's options before it starts.

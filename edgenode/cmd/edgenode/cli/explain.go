@@ -23,8 +23,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/managed"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/fleet/sample"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/program"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 

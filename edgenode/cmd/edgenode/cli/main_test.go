@@ -8,7 +8,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/edgefleet/edgefleet/edgenode/cmd/edgenode/cli"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 func TestMain(m *testing.M) {

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/program"
+	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
 func TestExecute(t *testing.T) {

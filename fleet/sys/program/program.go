@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
+	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 )
 
 // usageError reports an invalid command line.
@@ -39,7 +39,7 @@ func NoArguments(c *cobra.Command, args []string) error {
 // Execute runs root and returns the exit code: 2 for a usage error, and otherwise the code of the error's kind. It
 // prints an error as a single line on standard error, and prints the help if no subcommand is given.
 func Execute(ctx context.Context, root *cobra.Command) int {
-	root.SilenceErrors, root.SilenceUsage, root.Version = true, true, observability.Version
+	root.SilenceErrors, root.SilenceUsage, root.Version = true, true, buildinfo.Version
 	root.Args = NoArguments
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return usageError{c.CommandPath(), err.Error()} })
@@ -59,7 +59,7 @@ func version(name string) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: NoArguments, Example: "  " + name + " version",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := fmt.Fprintln(cmd.OutOrStdout(), observability.Version)
+			_, err := fmt.Fprintln(cmd.OutOrStdout(), buildinfo.Version)
 			return err
 		},
 	}

@@ -1,7 +1,22 @@
-// Package client is the Go client for the Edgefleet public API. It also defines the request and response bodies.
+// Package client is the Go SDK for the Edgefleet API. [Client] has one method per operation. Package apiv1 defines the
+// request and response bodies, and package fleet defines the stored objects.
+//
+// # Errors
+//
+// An API error is an [*apiv1.Problem]. Test its kind with [errors.Is] and the errors of package fleet, such as
+// [fleet.ErrNotFound]. If no member is reachable, the error wraps [fleet.ErrUnavailable]. A change that needs
+// two-person approval returns an [*apiv1.PendingApprovalError].
+//
+// # Failover and retries
 //
 // A Client fails over between control plane members. Reads are retried when a member is unreachable. Mutations carry an
-// idempotency key and are retried while their outcome is unknown, so they take effect at most once.
+// idempotency key and are retried while their outcome is unknown, so they take effect at most once. If the outcome is
+// still unknown at the timeout, the error wraps [fleet.ErrOutcomeUnknown].
+//
+// # Lists, updates and watches
+//
+// List methods fetch all pages, unless [Limit] or [Cursor] selects a part. Methods that change an existing object take
+// a [Precondition]. Watch methods report each change of an object; see [WatchOptions].
 package client
 
 import (
@@ -62,7 +77,7 @@ const maxBody = 64 << 20
 // dialTimeout limits a connection attempt, so that an unreachable member does not block failover.
 const dialTimeout = 5 * time.Second
 
-// Client is an API client.
+// Client is an API client. It is safe for concurrent use.
 type Client struct {
 	addrs []string
 	token string
@@ -137,18 +152,21 @@ func (c *Client) Do(ctx context.Context, method, path string, query url.Values, 
 
 // Raw is like Do but returns the undecoded response body.
 func (c *Client) Raw(ctx context.Context, method, path string, query url.Values, in any, opts ...Option) ([]byte, error) {
-	var body []byte
-	if in != nil {
+	return c.do(ctx, newRequest(method, path, query, in, opts))
+}
+
+// do sends r with the retry policy of its method and returns the response body.
+func (c *Client) do(ctx context.Context, r request) ([]byte, error) {
+	if r.in != nil {
 		var err error
-		if body, err = json.Marshal(in); err != nil {
+		if r.body, err = json.Marshal(r.in); err != nil {
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
-	r := newRequest(method, path, query, body, opts)
-	if method == http.MethodGet {
-		r.query = c.withConsistency(query)
+	if r.method == http.MethodGet {
+		r.query = c.withConsistency(r.query)
 	}
-	if method == http.MethodGet || c.token == "" || r.noRetry {
+	if r.method == http.MethodGet || c.token == "" || r.noRetry {
 		return c.roundTrip(ctx, r)
 	}
 	return c.mutate(ctx, r)

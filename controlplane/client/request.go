@@ -21,41 +21,73 @@ import (
 type request struct {
 	method, path string
 	query        url.Values
-	body         []byte
-	header       http.Header
-	noRetry      bool
-	// onFreshness, if set, receives the freshness of the response.
+	// in is the value to send as JSON, if any, and body is its encoding.
+	in      any
+	body    []byte
+	header  http.Header
+	noRetry bool
+	// limit and cursor select a part of a paginated list.
+	limit  int
+	cursor *string
+	// onFreshness and onResponse, if set, receive the freshness and the body of the response.
 	onFreshness func(Freshness)
+	onResponse  func([]byte)
 }
 
-// Option customizes a single request.
-type Option func(*request)
+// Option customizes a single call.
+type Option interface{ apply(*request) }
 
-// IfMatch makes a request conditional on the revision of obj. If the object has changed, the error is fleet.ErrChanged.
-func IfMatch(obj interface{ AtRevision() uint64 }) Option {
-	return withHeader("If-Match", strconv.Quote(strconv.FormatUint(obj.AtRevision(), 10)))
+type optionFunc func(*request)
+
+func (f optionFunc) apply(r *request) { f(r) }
+
+// Precondition makes a change conditional on the current state of the object (RFC 9110, section 13). The API requires
+// one for every change to an existing object, so that concurrent writers cannot overwrite each other by accident.
+type Precondition struct{ header, value string }
+
+func (p Precondition) apply(r *request) {
+	if p.header != "" {
+		r.header.Set(p.header, p.value)
+	}
 }
 
-// IfMatchAny updates an object regardless of its revision.
-func IfMatchAny() Option { return withHeader("If-Match", "*") }
+// IfMatch requires that the object still has the revision of obj. Otherwise the error is [fleet.ErrChanged].
+func IfMatch(obj interface{ AtRevision() uint64 }) Precondition {
+	return Precondition{"If-Match", strconv.Quote(strconv.FormatUint(obj.AtRevision(), 10))}
+}
 
-// IfNoneMatch makes a PUT succeed only if the object does not exist.
-func IfNoneMatch() Option { return withHeader("If-None-Match", "*") }
+// IfMatchAny accepts any revision of the object.
+func IfMatchAny() Precondition { return Precondition{"If-Match", "*"} }
+
+// IfNoneMatch requires that the object does not exist. Only the Put methods accept it.
+func IfNoneMatch() Precondition { return Precondition{"If-None-Match", "*"} }
 
 // Key sets the idempotency key of a mutation, overriding the generated key.
-func Key(key string) Option { return withHeader(headerIdempotencyKey, key) }
-
-// NoRetry disables retries after an unknown outcome. Use it for operations that do not support idempotency keys.
-func NoRetry() Option { return func(r *request) { r.noRetry = true } }
-
-func withHeader(name, value string) Option {
-	return func(r *request) { r.header.Set(name, value) }
+func Key(key string) Option {
+	return optionFunc(func(r *request) { r.header.Set(headerIdempotencyKey, key) })
 }
 
-func newRequest(method, path string, query url.Values, body []byte, opts []Option) request {
-	r := request{method: method, path: path, query: query, body: body, header: http.Header{}}
-	for _, o := range opts {
-		o(&r)
+// NoRetry disables retries after an unknown outcome.
+func NoRetry() Option { return optionFunc(func(r *request) { r.noRetry = true }) }
+
+// Limit makes a paginated list return at most n items. Zero means no limit.
+func Limit(n int) Option { return optionFunc(func(r *request) { r.limit = n }) }
+
+// Cursor makes a paginated list start at *cursor, or at the beginning if it is empty. After a successful call, *cursor
+// is the position of the next item, or empty at the end of the list. Use it with [Limit] to read a long list in parts.
+func Cursor(cursor *string) Option { return optionFunc(func(r *request) { r.cursor = cursor }) }
+
+// OnResponse calls fn with the JSON of each successful response, page or streamed event before it is decoded. The JSON
+// includes fields that this version of the package does not know. fn must copy it to retain it.
+func OnResponse(fn func(body []byte)) Option {
+	return optionFunc(func(r *request) { r.onResponse = fn })
+}
+
+// newRequest returns a request with the caller's options, followed by those that the operation requires.
+func newRequest(method, path string, query url.Values, in any, opts []Option, required ...Option) request {
+	r := request{method: method, path: path, query: query, in: in, header: http.Header{}}
+	for _, o := range slices.Concat(opts, required) {
+		o.apply(&r)
 	}
 	return r
 }

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net/http"
@@ -31,7 +29,9 @@ type Freshness struct {
 }
 
 // OnFreshness calls fn with the freshness of a read response.
-func OnFreshness(fn func(Freshness)) Option { return func(r *request) { r.onFreshness = fn } }
+func OnFreshness(fn func(Freshness)) Option {
+	return optionFunc(func(r *request) { r.onFreshness = fn })
+}
 
 // parseFreshness parses the freshness headers of a response.
 func parseFreshness(h http.Header) (f Freshness) {
@@ -58,7 +58,11 @@ func (c *Client) withConsistency(query url.Values) url.Values {
 	return q
 }
 
-// WatchOptions configures Watch. The zero value selects the defaults.
+// WatchOptions configures a watch. The zero value selects the defaults.
+//
+// A watch calls its function with an object, and again whenever the object changes, until the context is done or the
+// function returns an error. It uses blocking queries, so states between two responses are not reported. It fails over
+// when a member is unavailable or rate-limited, and returns other errors, such as [fleet.ErrNotFound].
 type WatchOptions struct {
 	// Wait is the duration of each blocking query. The default and maximum is half the client timeout.
 	Wait time.Duration
@@ -78,7 +82,8 @@ const (
 // fails over when a member is unavailable or rate-limited, and returns other errors, such as not found. Intermediate
 // states between two responses are not reported. The index is reset when the cluster incarnation changes after a
 // restore.
-func Watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error) error {
+func Watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error, opts ...Option) error {
+	r := newRequest(http.MethodGet, path, query, nil, opts)
 	w := &watcher{client: *c, path: path, query: query, o: o}
 	w.o.Wait = min(cmp.Or(o.Wait, c.timeout/2), c.timeout/2)
 	w.o.Backoff = cmp.Or(o.Backoff, defaultWatchBackoff)
@@ -87,9 +92,9 @@ func Watch[T any](ctx context.Context, c *Client, path string, query url.Values,
 		if err != nil {
 			return err
 		}
-		var v T
-		if err := json.Unmarshal(raw, &v); err != nil {
-			return fmt.Errorf("decode response of GET %s: %w", path, err)
+		v, err := decode[T](r, raw)
+		if err != nil {
+			return err
 		}
 		if err := fn(v); err != nil {
 			return err

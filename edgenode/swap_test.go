@@ -86,7 +86,7 @@ func supervise(t *testing.T, origin string, extra ...string) *supervised {
 	dir := t.TempDir()
 	s := &supervised{t: t, binDir: build(t), plane: newFakeControlPlane(t, filepath.Join(dir, "identity"), origin), https: freePort(t), http: freePort(t)}
 	cfg := filepath.Join(dir, "edge.yaml")
-	logs := fmt.Sprintf("data_dir: %s\naddresses: [192.0.2.1]\ncontrol_plane: [%q]\nhttp_listen: %q\nhttps_listen: %q\nadmin_listen: \"off\"\nleave_dns: 0s\npoll_interval: 1s\n%s\n",
+	logs := fmt.Sprintf("data_dir: %s\naddresses: [192.0.2.1]\ncontrol_plane: [%q]\nhttp_listen: %q\nhttps_listen: %q\nadmin_listen: \"off\"\ndns_drain_delay: 0s\npoll_interval: 1s\n%s\n",
 		dir, s.plane.Listener.Addr(), s.http, s.https, strings.Join(extra, "\n"))
 	if err := os.WriteFile(cfg, []byte(logs), 0o600); err != nil {
 		t.Fatal(err)

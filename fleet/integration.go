@@ -123,7 +123,7 @@ func (i Integration) Validate() error {
 		return Invalid("format", "a %s cannot send the format %q: use one of %v", i.Kind, string(s.Format), formats)
 	}
 	if s.NDJSON && (i.Kind != IntegrationWebhook || s.Format == FormatCEF) {
-		return Invalid("lines", "newline-delimited output is supported only for webhooks with a JSON format")
+		return Invalid("ndjson", "newline-delimited output is supported only for webhooks with a JSON format")
 	}
 	if len(s.CA) > maxCABytes || len(i.Target) > 512 {
 		return NewError(ErrTooLarge, "ca", "%d bytes of certificates; the limit is %d", len(s.CA), maxCABytes)

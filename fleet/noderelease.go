@@ -62,15 +62,15 @@ func (r NodeRelease) Validate() error {
 	}
 	for _, e := range r.UpgradesFrom {
 		if first, all := strings.CutSuffix(e, ".*"); !validVersion(e) && (!all || !validVersion(first+".0")) {
-			return Invalid("edges", "%q is neither a version nor a series such as 1.4.*", e)
+			return Invalid("upgrades_from", "%q is neither a version nor a series such as 1.4.*", e)
 		}
 	}
 	if len(r.Binaries) == 0 {
-		return Invalid("programs", "release %s has no binaries", r.Version)
+		return Invalid("binaries", "release %s has no binaries", r.Version)
 	}
 	for platform, p := range r.Binaries {
 		if os, arch, ok := strings.Cut(platform, "/"); !ok || os == "" || arch == "" {
-			return Invalid("programs", "%q is not a platform such as linux/amd64", platform)
+			return Invalid("binaries", "%q is not a platform such as linux/amd64", platform)
 		}
 		err := p.Worker.Validate()
 		if p.Supervisor != nil {
@@ -262,7 +262,7 @@ var SupervisorStates = []SupervisorState{SupervisorStaging, SupervisorStaged, Su
 // Validate checks the fields of r that are stored in the replicated state.
 func (r SupervisorReport) Validate() error {
 	if len(r.Version) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText || len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
-		return NewError(ErrTooLarge, "host", "the supervisor report has a field over %d bytes or a reason over %d bytes", maxReportText, maxReason)
+		return NewError(ErrTooLarge, "supervisor", "the supervisor report has a field over %d bytes or a reason over %d bytes", maxReportText, maxReason)
 	}
 	if r.State != "" && !slices.Contains(SupervisorStates, r.State) {
 		return Invalid("state", "invalid supervisor state %q: use one of %v", string(r.State), SupervisorStates)

@@ -49,7 +49,7 @@ func (p PatchPlan) Validate() error {
 		return err
 	}
 	if p.Description == "" || len(p.Description) > MaxCommentLength {
-		return Invalid("for", "use 1 to %d bytes to describe the purpose of plan %s", MaxCommentLength, p.Name)
+		return Invalid("description", "use 1 to %d bytes to describe the purpose of plan %s", MaxCommentLength, p.Name)
 	}
 	if p.OS == "" || len(p.OS) > maxReportText {
 		return Invalid("os", "plan %s needs an operating system release such as 'debian 12': see 'fleetctl node show'", p.Name)

@@ -86,7 +86,7 @@ func (r Release) Validate() error {
 		}
 	}
 	if slices.Contains(r.UpgradesFrom, r.Version) {
-		return Invalid("edges", "release %s cannot upgrade from itself", r.Version)
+		return Invalid("upgrades_from", "release %s cannot upgrade from itself", r.Version)
 	}
 	if r.Size <= 0 {
 		return Invalid("size", "release %s has %d bytes", r.Version, r.Size)

@@ -292,7 +292,7 @@ func (r NodeRollout) Validate() error {
 	nodes := map[NodeID]bool{}
 	for _, t := range r.NodeUpdates {
 		if nodes[t.Node] || t.State != NodeUpdateWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
-			return Invalid("turns", "node %.64s is in wave %d of %d with state %q: each node must be waiting in exactly one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
+			return Invalid("node_updates", "node %.64s is in wave %d of %d with state %q: each node must be waiting in exactly one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
 		}
 		nodes[t.Node] = true
 	}

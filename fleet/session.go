@@ -211,7 +211,7 @@ func (r Report) Validate() error {
 		return err
 	}
 	if len(r.MissingCertificates) > MaxMissingCertificates {
-		return NewError(ErrTooLarge, "uncertified", "%d hosts without a certificate are reported; the limit is %d", len(r.MissingCertificates), MaxMissingCertificates)
+		return NewError(ErrTooLarge, "missing_certificates", "%d hosts without a certificate are reported; the limit is %d", len(r.MissingCertificates), MaxMissingCertificates)
 	}
 	for _, h := range r.MissingCertificates {
 		if _, err := ParseHost(string(h)); err != nil {

@@ -396,7 +396,7 @@ func decode(node fleet.NodeID, data []byte, accepted window) (fleet.EventMessage
 		return m, rejectedInvalid, err
 	}
 	if m.Watermark >= m.Event.Seq {
-		return m, rejectedInvalid, fleet.Invalid("released", "event %d is not above the node's watermark %d", m.Event.Seq, m.Watermark)
+		return m, rejectedInvalid, fleet.Invalid("watermark", "event %d is not above the node's watermark %d", m.Event.Seq, m.Watermark)
 	}
 	if t := m.Event.Time; !accepted.contains(t) {
 		return m, rejectedTime, fleet.Invalid("time", "an event from %s is past retention or in the future: check the node's clock", t.UTC().Format(time.DateOnly))

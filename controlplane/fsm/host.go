@@ -133,7 +133,7 @@ func (p *processor) challengePut(b *command.ChallengePut) error {
 	}
 	if o := c.Exclusion; o != nil {
 		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeExclusions || o.Until.After(p.header.Time.Add(fleet.MaxChallengeExclusionTime)) {
-			return fleet.Invalid("out", "challenge excludes %d nodes from DNS until %s; it must exclude 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
+			return fleet.Invalid("exclusion", "challenge excludes %d nodes from DNS until %s; it must exclude 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
 		}
 	}
 	c.Tenant, c.CreatedAt = h.Tenant, p.header.Time
@@ -172,7 +172,7 @@ func (p *processor) orderPut(b *command.OrderPut) (any, error) {
 		}
 	}
 	if len(o.FailedValidations) > fleet.MaxOrderFailures {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "failed", "order has %d recorded failures; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "failed_validations", "order has %d recorded failures; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
 	}
 	if ok {
 		o.Key = before.Key // the proposer's copy may predate re-encryption

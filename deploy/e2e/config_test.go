@@ -19,7 +19,7 @@ func TestMemberConfig_ErrorNamesLineAndField(t *testing.T) {
 	}{
 		{"an unknown field", "membr: m2", []string{":15: ", `unknown field "membr"`}},
 		{"an unknown field of a block", "acme: {folder: https://ca.example}", []string{":15: ", `unknown field "folder"`}},
-		{"list instead of string", "member: [m1]", []string{":2: ", "member: ", "not text"}},
+		{"list instead of string", "member: [m1]", []string{":2: ", "member: ", "not a string"}},
 		{"string instead of number", "edge_https_port: many", []string{":15: ", "edge_https_port: ", "whole number"}},
 		{"string instead of block", "acme: letsencrypt", []string{":15: ", "acme: "}},
 		{"invalid duration", "reap_after: soon", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
@@ -58,7 +58,7 @@ func TestNodeConfig_ErrorNamesLineAndField(t *testing.T) {
 		words      []string
 	}{
 		{"an unknown field", "nod: n2", []string{":9: ", `unknown field "nod"`}},
-		{"list instead of string", "node: [n1]", []string{":2: ", "node: ", "not text"}},
+		{"list instead of string", "node: [n1]", []string{":2: ", "node: ", "not a string"}},
 		{"string instead of number", "waf: {paranoia: high}", []string{":9: ", "paranoia: ", "whole number"}},
 		{"invalid duration", "poll_interval: soon", []string{":9: ", "poll_interval: ", "not a duration such as 30s"}},
 		{"a duration without a unit", "drain_timeout: 15", []string{":9: ", "drain_timeout: ", "not a duration such as 30s"}},

@@ -94,7 +94,7 @@ func (c *Child) Descriptor() (Descriptor, error) {
 	d := Descriptor{Probe: c.probe}
 	unix, ok := c.control.Conn.(*net.UnixConn)
 	if !ok {
-		return d, fleet.Invalid("line", "unexpected control connection type %T", c.control.Conn)
+		return d, fleet.Invalid("control", "unexpected control connection type %T", c.control.Conn)
 	}
 	raw, err := unix.SyscallConn()
 	if err == nil {

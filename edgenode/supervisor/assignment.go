@@ -113,12 +113,12 @@ func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 		return fleet.NewError(fleet.ErrDenied, "digest", "release %s has descriptor %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
 	}
 	if !descriptor.CanUpgradeFrom(j.Release) && !u.isAllowedRollback(ctx, j, a.Release) {
-		return fleet.NewError(fleet.ErrDenied, "edges", "release %s cannot replace the running release %s: update through one of %v", a.Release, j.Release, descriptor.UpgradesFrom)
+		return fleet.NewError(fleet.ErrDenied, "upgrades_from", "release %s cannot replace the running release %s: update through one of %v", a.Release, j.Release, descriptor.UpgradesFrom)
 	}
 	platform := runtime.GOOS + "/" + runtime.GOARCH
 	p, ok := descriptor.Binaries[platform]
 	if !ok {
-		return fleet.NewError(fleet.ErrDenied, "programs", "release %s has no binaries for %s", a.Release, platform)
+		return fleet.NewError(fleet.ErrDenied, "binaries", "release %s has no binaries for %s", a.Release, platform)
 	}
 	if !u.disk.Has(a.Release, p) {
 		if err := u.fetch(ctx, p.Worker); err != nil {

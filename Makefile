@@ -77,6 +77,7 @@ RUNBOOK := ^TestRunbook$$
 
 test-slow: peers ## Run all tests, with slow and peer tests, of the packages that have no target below
 	$(TEST) -p 2 -timeout 20m $(call except,$(E2E) $(FAULT) $(LOAD))
+	$(TEST) -tags future -run 'CommonFormat|WaitsForBundleFormat' ./controlplane/command ./controlplane/leader/rollouts
 
 test-e2e: peers ## Run all end-to-end tests except the runbook
 	$(TEST) -timeout 30m -skip '$(RUNBOOK)' $(E2E)

@@ -34,7 +34,7 @@ var arrows = map[string][]string{
 	testSupport: {},
 
 	"controlplane/command":      {"fleet"},
-	"controlplane/state":        {"fleet", "controlplane/command"},
+	"controlplane/state":        {"fleet"},
 	"controlplane/fsm":          {"fleet", "controlplane/command", "controlplane/state"},
 	"controlplane/pacing":       {},
 	"controlplane/consensus":    {"fleet", "observability", "tls", "controlplane/pacing", "controlplane/command", "controlplane/state", "controlplane/fsm"},

@@ -46,8 +46,7 @@ type proposer struct {
 
 // Propose commits a command and returns the state machine's result.
 func (p proposer) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
-	h, err := command.Hold(h, b, p.members)
-	if err != nil {
+	if err := command.CheckSupported(b.Type(), p.members); err != nil {
 		return nil, err
 	}
 	entry, err := command.Encode(h, b)

@@ -192,19 +192,6 @@ func (s HostSpec) CheckCAs() error {
 	return nil
 }
 
-// Extended reports whether s uses a setting that log format 1 does not support.
-func (s HostSpec) Extended() bool {
-	if s.TLS != (HostTLS{}) || !s.Forwarding.Equal(Forwarding{}) || s.Certificate != CertificateACME || s.FailPolicy != (FailPolicy{}) || s.Sensitivity != (Sensitivity{}) || s.Instance != "" || s.Mode == ModeSafeBlocking || s.Mode == ModeInherit {
-		return true
-	}
-	for _, o := range s.Origins {
-		if o.ServerName != "" || o.CA != "" || strings.HasPrefix(strings.ToLower(o.URL), "h2c:") {
-			return true
-		}
-	}
-	return false
-}
-
 const (
 	maxUpgradeProtocols      = 16
 	maxUpgradeProtocolLength = 64

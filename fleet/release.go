@@ -149,12 +149,6 @@ type RulesetCanary struct {
 	Release string `json:"release"`
 	// Nodes is the list of nodes that run the release.
 	Nodes []NodeID `json:"nodes,omitempty"`
-	// Canary is unused. It exists so that older logs and snapshots decode.
-	Canary NodeID `json:"canary,omitempty" hidden:"true"`
-	// Since is unused. It exists so that older logs and snapshots decode.
-	Since time.Time `json:"since,omitzero" hidden:"true"`
-	// Bake is unused. It exists so that older logs and snapshots decode.
-	Bake int `json:"bake_seconds,omitempty" hidden:"true"`
 }
 
 // Rules returns the managed rules deployment of g.

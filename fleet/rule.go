@@ -179,9 +179,6 @@ func (s RuleSpec) Expired(now time.Time) bool {
 	return !s.ExpiresAt.IsZero() && !now.Before(s.ExpiresAt)
 }
 
-// Extended reports whether s needs a newer format than 1, which supports only regex rules without an expiry.
-func (s RuleSpec) Extended() bool { return s.Kind != RuleRegex || !s.ExpiresAt.IsZero() }
-
 // kindFields lists the kind-specific fields of a rule kind.
 type kindFields struct{ required, optional []string }
 

@@ -97,8 +97,6 @@ type TenantContent struct {
 	Revision uint64 `json:"revision"`
 	// Rules is the list of the tenant's rules.
 	Rules []BundleRule `json:"rules,omitempty"`
-	// Switches is unused. It exists so that older snapshots decode.
-	Switches []BundleSwitch `json:"switches,omitempty"`
 	// Hosts is the list of specs for hosts that were changed while serving. Other hosts use their current spec.
 	Hosts []HostContent `json:"hosts,omitempty"`
 }

@@ -49,7 +49,7 @@ func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[apiv1.
 	term, index := a.o.Consensus.Status()
 	leader, _ := a.o.Consensus.Leader()
 	s := apiv1.ClusterStatus{Cluster: rec.Cluster, Member: a.o.Member, Leader: leader, Term: term, Index: index, Applied: v.Index()}
-	s.Format, s.OlderMembers = command.Common(v.Members())
+	s.Format, s.OlderMembers = command.CommonFormat(v.Members())
 	members, err := a.memberStatus(v.Members(), leader)
 	if err != nil {
 		return nil, err
@@ -171,8 +171,8 @@ func (a *API) memberJoin(ctx context.Context, in *Input[apiv1.MemberJoin]) (*Bod
 	}
 	m := in.Body.Member
 	m.Join = rec.ID
-	if format, _ := command.Common(a.view().Members()); max(1, m.Format) < format {
-		return nil, fleet.NewError(fleet.ErrConflict, "format", "member %s supports log format %d, but the cluster uses %d: install the release that the other members run", m.ID, max(1, m.Format), format)
+	if format, _ := command.CommonFormat(a.view().Members()); m.Format < format {
+		return nil, fleet.NewError(fleet.ErrConflict, "format", "member %s supports log format %d, but the cluster uses %d: install the release that the other members run", m.ID, m.Format, format)
 	}
 	if err := checkMember(m); err != nil {
 		return nil, err

@@ -229,10 +229,7 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 	}
 	c := callerOf(ctx)
 	c.node = id // authenticated by the proof
-	b, err := a.renewalCommand(id, proof, notAfter)
-	if err != nil {
-		return nil, err
-	}
+	b := command.NodeRotate{ID: id, From: proof.Last, SPKI: proof.Next, NotAfter: notAfter}
 	n, err := propose[fleet.Node](context.WithValue(ctx, callerKey{}, c), a, b)
 	if err != nil {
 		return nil, err
@@ -242,19 +239,6 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		return nil, err
 	}
 	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
-}
-
-// renewalCommand returns the command for a renewal. Until all members support NodeRotate it falls back to NodeRenew,
-// and defers renewals that look like a cloned identity.
-func (a *API) renewalCommand(id fleet.NodeID, proof mtls.Renewal, notAfter time.Time) (command.Body, error) {
-	v := a.view()
-	if format, older := command.Common(v.Members()); format < command.TypeNodeRotate.Since() {
-		if n, _ := v.Node(id); n.Identity.SPKI != proof.Last && n.Identity.SPKI != proof.Next {
-			return nil, fleet.NewError(fleet.ErrUnavailable, "", "node %s is not renewing with its current key, which cannot be resolved until members %v are upgraded: try again later", id, older)
-		}
-		return command.NodeRenew{ID: id, SPKI: proof.Next, NotAfter: notAfter}, nil
-	}
-	return command.NodeRotate{ID: id, From: proof.Last, SPKI: proof.Next, NotAfter: notAfter}, nil
 }
 
 // verifyRenewal checks a renewal's proof, the rate limit and the node's status.

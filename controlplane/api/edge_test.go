@@ -193,30 +193,6 @@ func TestRenew_CloneLocksNode(t *testing.T) {
 	f.at(0, "", original).call("POST", "/v1/edge/poll", report("n1")).want(403)
 }
 
-func TestRenew_MixedVersions(t *testing.T) {
-	f := open(t, 2)
-	cert := f.nodeWithCert("n1", 1, time.Now())
-	older := f.members[1].record()
-	older.Format = 1
-	f.propose(command.MemberPut{Member: older})
-	r, key := renewal(t, cert, "n1")
-	renewed(t, f.at(0, "").call("POST", "/v1/edge/renew", r), key)
-	entries := f.audit()
-	if e := entries[len(entries)-1]; e.Operation != "node_renew" {
-		t.Errorf("%+v", e)
-	}
-	f.at(0, "").call("POST", "/v1/edge/renew", r).want(200) // retry after a lost response
-	r, _ = renewal(t, cert, "n1")
-	if got := f.at(0, "").call("POST", "/v1/edge/renew", r).want(503); !strings.Contains(got.Detail, "[m2] are upgraded") {
-		t.Errorf("got %s", got.body)
-	}
-	f.propose(command.MemberPut{Member: f.members[1].record()})
-	f.at(0, "").call("POST", "/v1/edge/renew", r).want(403)
-	if n, _ := f.members[0].state.Read().Node("n1"); n.Lock == nil {
-		t.Error("the clone was not detected")
-	}
-}
-
 func TestMemberJoin_RejectsOldFormat(t *testing.T) {
 	f := open(t, 1)
 	var tok apiv1.JoinTokenCreated

@@ -126,7 +126,7 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[apiv1.
 	if spec.Certificate, err = fleet.ParseCertificatePolicy(in.Body.Certificate); err != nil {
 		return nil, err
 	}
-	h, err := a.putHost(ctx, nil, command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: in.tenant(), Label: newLabel(), Spec: spec, Exclusive: true})
+	h, err := a.putHost(ctx, nil, command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: in.tenant(), Label: newLabel(), Spec: spec})
 	if err != nil {
 		return nil, err
 	}
@@ -236,9 +236,6 @@ func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.Ho
 	if err := put.Spec.CheckCAs(); err != nil {
 		return fleet.Host{}, err
 	}
-	if !slices.ContainsFunc(put.Spec.Origins, fleet.Origin.IsConsul) {
-		return propose[fleet.Host](ctx, a, put)
-	}
 	for _, o := range put.Spec.Origins {
 		if !o.IsConsul() {
 			continue
@@ -251,5 +248,5 @@ func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.Ho
 				"operator set consul.address on every member and restart them", o.URL)
 		}
 	}
-	return propose[fleet.Host](ctx, a, command.HostPutConsul{HostPut: put})
+	return propose[fleet.Host](ctx, a, put)
 }

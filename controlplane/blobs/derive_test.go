@@ -65,7 +65,7 @@ func TestLibrary_OriginCertificates(t *testing.T) {
 	put("www.example.com", "https://203.0.113.1")
 	service := host("web.example.com", "acme", "l9")
 	service.Spec.Origins = []fleet.Origin{{URL: web}}
-	f.apply(command.HostPutConsul{HostPut: service})
+	f.apply(service)
 	put("web.example.com", web) // no instance is known yet
 	f.refresh()
 	config := f.members[0].Root("default", "config")

@@ -35,7 +35,16 @@ func TestFiles_FetchesMissingContent(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- two.Run(ctx) }()
-	f.apply(command.ReleasePut{Signed: rel.Signed}, command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: "1.0.0"}})
+	f.apply(command.ReleasePut{Signed: rel.Signed})
+	f.index++
+	for _, m := range f.members { // deploy the release, as a finished rollout would
+		tx := m.state.Write()
+		g, _ := tx.Group(fleet.DefaultGroup)
+		g.Ruleset = &fleet.GroupRuleset{Release: "1.0.0"}
+		tx.PutGroup(g)
+		tx.SetIndex(f.index)
+		tx.Commit()
+	}
 	select {
 	case got := <-fetched:
 		if got != d {

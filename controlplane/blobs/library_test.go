@@ -431,7 +431,7 @@ func TestLibrary_ExpandsConsulServices(t *testing.T) {
 		}
 		return command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: name, Tenant: "acme", Services: []fleet.ResolvedOrigin{r}}}}
 	}
-	f.apply(command.HostPutConsul{HostPut: put})
+	f.apply(put)
 	if got := origins(); got != nil {
 		t.Errorf("host without known instances is in the bundle with origins %v", got)
 	}

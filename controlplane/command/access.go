@@ -30,8 +30,7 @@ type (
 	RoleDelete struct {
 		Key string `json:"key"`
 	}
-	// TokenIssue creates an API token that has an owner, permissions or an expiry, and revokes the token that it
-	// replaces, if any. The result is a fleet.Token.
+	// TokenIssue creates an API token and revokes the token that it replaces, if any. The result is a fleet.Token.
 	TokenIssue struct {
 		Token    fleet.TokenRecord `json:"token"`
 		Replaces fleet.TokenID     `json:"replaces,omitempty"`

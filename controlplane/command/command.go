@@ -12,15 +12,12 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"math"
 	"reflect"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 )
-
-// format is the version of the envelope. An entry consists of this byte, the type as a uvarint, and the JSON object
-// {"header":…,"body":…}.
-const format = 1
 
 // MaxBytes is the maximum size of an encoded command.
 const MaxBytes = 4 << 20
@@ -65,38 +62,41 @@ type payload struct {
 	Body   any    `json:"body"`
 }
 
-// Encode encodes a command as a log entry.
+// Encode encodes a command as a log entry: one byte with the format that introduced the command, the type as a uvarint,
+// and the JSON object {"header":…,"body":…}.
 func Encode(h Header, b Body) ([]byte, error) {
 	p, err := json.Marshal(payload{h, b})
 	if err != nil {
 		return nil, fmt.Errorf("encode %s: %w", b.Type(), err)
 	}
-	out := binary.AppendUvarint([]byte{format}, uint64(b.Type()))
+	out := binary.AppendUvarint([]byte{byte(b.Type().Format())}, uint64(b.Type()))
 	if out = append(out, p...); len(out) > MaxBytes {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "command", "%s has %d bytes; the limit is %d", b.Type(), len(out), MaxBytes)
 	}
 	return out, nil
 }
 
+const upgradeHint = "this member is older than the cluster: upgrade it"
+
 // Decode decodes a log entry. It returns fleet.ErrCorrupt for an entry that this version cannot decode. The member must
 // then halt rather than skip the entry.
 func Decode(entry []byte) (Header, Body, error) {
-	if len(entry) < 2 || entry[0] != format {
-		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has an unknown format: this member is older than the cluster, or its log is corrupt")
+	if len(entry) < 2 || entry[0] == 0 {
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has no valid format")
+	}
+	if entry[0] > Format {
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has format %d; %s", entry[0], upgradeHint)
 	}
 	n, size := binary.Uvarint(entry[1:])
-	empty, ok := bodies[Type(n)]
-	if size <= 0 || n > 1<<16 || !ok {
-		return Header{}, nil, unknown(n)
+	d, ok := commands[Type(n)]
+	if size <= 0 || n > math.MaxUint16 || !ok {
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has the unknown command %d; %s", n, upgradeHint)
 	}
 	// Every member decodes every entry, so do it in one pass. The body is decoded into a typed pointer, which stays nil
 	// if the body is missing.
-	body := reflect.New(reflect.TypeOf(empty()))
+	body := reflect.New(reflect.TypeOf(d.newBody()))
 	p := payload{Body: body.Interface()}
 	err := fleet.DecodeStrict(entry[1+size:], &p)
-	if err := checkFormat(Type(n), p.Header); err != nil {
-		return Header{}, nil, err
-	}
 	b, ok := body.Elem().Interface().(Body)
 	if err == nil && (!ok || body.Elem().IsNil()) {
 		err = fleet.Invalid("body", "missing body")

@@ -50,25 +50,8 @@ func emptyBody(t *testing.T, typ command.Type) command.Body {
 	return b
 }
 
-// versions counts the golden files of commands that have gained optional fields. Older files must still round-trip.
-var versions = map[command.Type]int{
-	command.TypeClusterInit: 5, command.TypeTokenPut: 2, command.TypeMemberPut: 4, command.TypeMemberJoin: 4, command.TypeIncarnationStart: 4,
-	command.TypeTokenIssue: 2, command.TypeTenantPut: 4,
-	command.TypeHostPut: 8, command.TypeHostPutConsul: 8, command.TypeOriginsResolve: 2,
-	command.TypeOrderPut: 3, command.TypeCertificateCommit: 4, command.TypeOrderProgress: 2,
-	command.TypeNodePut: 3, command.TypeNodeEnroll: 3,
-	command.TypeChallengePut:     2,
-	command.TypeSecretsReencrypt: 3,
-	command.TypeRulePut:          3,
-	command.TypeRulesImport:      2,
-	command.TypeNodesReport:      6,
-	command.TypeNodeReleasesPut:  3,
-	command.TypeNodeRolloutStart: 7, command.TypeNodeRolloutAdvance: 6, command.TypeRolloutsAdvance: 2,
-	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2, command.TypeGroupRulesetPut: 2,
-}
-
 func golden(typ command.Type) string {
-	return filepath.Join("testdata", fmt.Sprintf("%02d_%s.v%d.bin", typ, typ, max(1, versions[typ])))
+	return filepath.Join("testdata", fmt.Sprintf("%02d_%s.bin", typ, typ))
 }
 
 // TestEncode_Golden compares the encoding of every command, with all fields set, to its golden file.
@@ -109,8 +92,8 @@ func TestEncode_Golden(t *testing.T) {
 
 func TestGoldenFiles_RoundTrip(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.bin")
-	if err != nil || len(files) < len(command.Types()) {
-		t.Fatal(len(files), err)
+	if err != nil || len(files) != len(command.Types()) {
+		t.Fatalf("got %d golden files (%v), want one for each of %d commands", len(files), err, len(command.Types()))
 	}
 	for _, f := range files {
 		want, err := os.ReadFile(f)
@@ -145,10 +128,6 @@ func TestTypes_NumbersAndNames(t *testing.T) {
 		}
 		seen[typ.String()] = true
 	}
-	// Released numbers must never change.
-	if command.TypeMemberJoin != 27 || command.TypeEntryDelete != 26 || command.TypeClusterInit != 1 {
-		t.Error("released command numbers changed")
-	}
 	if got := command.Type(999).String(); got != "command_999" {
 		t.Errorf("name of unknown command = %q, want command_999", got)
 	}
@@ -156,7 +135,7 @@ func TestTypes_NumbersAndNames(t *testing.T) {
 
 func TestDecode_Invalid(t *testing.T) {
 	const head = `"header":{"time":"2026-01-01T00:00:00Z","name":"a","party":"vendor"}`
-	good := entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1"}}`)
+	good := entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1"}}`)
 	if _, _, err := command.Decode(good); err != nil {
 		t.Fatal(err)
 	}
@@ -166,7 +145,7 @@ func TestDecode_Invalid(t *testing.T) {
 	}{
 		"nothing":                  {nil, "format"},
 		"format byte only":         {[]byte{1}, "format"},
-		"unknown format":           {append([]byte{2}, good[1:]...), "older than the cluster"},
+		"unknown format":           {append([]byte{command.Format + 1}, good[1:]...), "older than the cluster"},
 		"command 0":                {entry(0, `{`+head+`,"body":{}}`), "unknown command 0"},
 		"unknown command":          {entry(command.Type(len(command.Types())+1), `{`+head+`,"body":{}}`), "upgrade it"},
 		"type overflows uint16":    {append(binary.AppendUvarint([]byte{1}, 1<<16+3), good[2:]...), "65539"},
@@ -175,14 +154,14 @@ func TestDecode_Invalid(t *testing.T) {
 		"truncated payload":        {good[:len(good)-3], "decode"},
 		"trailing bytes":           {append(bytes.Clone(good), ' ', '0'), "after the value"},
 		"second JSON value":        {append(bytes.Clone(good), '{', '}'), "after the value"},
-		"unknown top-level field":  {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
-		"unknown header field":     {entry(command.TypeMemberRemove, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field"},
-		"unknown body field":       {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field"},
+		"unknown top-level field":  {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
+		"unknown header field":     {entry(command.TypeMemberRetire, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field"},
+		"unknown body field":       {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field"},
 		"body of another command":  {entry(command.TypeNodesReport, `{`+head+`,"body":{"id":"m1"}}`), "unknown field"},
-		"wrong value type":         {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":7}}`), "decode member_remove"},
-		"no body":                  {entry(command.TypeMemberRemove, `{`+head+`}`), "decode member_remove"},
-		"invalid time":             {entry(command.TypeMemberRemove, `{"header":{"time":"yesterday"},"body":{}}`), "decode"},
-		"payload is not an object": {entry(command.TypeMemberRemove, `[]`), "decode"},
+		"wrong value type":         {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":7}}`), "decode member_retire"},
+		"no body":                  {entry(command.TypeMemberRetire, `{`+head+`}`), "decode member_retire"},
+		"invalid time":             {entry(command.TypeMemberRetire, `{"header":{"time":"yesterday"},"body":{}}`), "decode"},
+		"payload is not an object": {entry(command.TypeMemberRetire, `[]`), "decode"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, b, err := command.Decode(tc.in)
@@ -210,7 +189,7 @@ func TestEncode_TooLarge(t *testing.T) {
 func TestEncode_MarshalError(t *testing.T) {
 	h := header()
 	h.Time = time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC)
-	if _, err := command.Encode(h, command.MemberRemove{ID: "m1"}); err == nil || !strings.Contains(err.Error(), "encode member_remove") {
+	if _, err := command.Encode(h, command.MemberRetire{ID: "m1"}); err == nil || !strings.Contains(err.Error(), "encode member_retire") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -243,7 +222,7 @@ func FuzzDecode(f *testing.F) {
 			f.Add(b)
 		}
 	}
-	f.Add(entry(command.TypeMemberRemove, `{"header":{"time":"2026-01-01T00:00:00+02:00"},"body":null}`))
+	f.Add(entry(command.TypeMemberRetire, `{"header":{"time":"2026-01-01T00:00:00+02:00"},"body":null}`))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		h, b, err := command.Decode(in)
 		if err != nil {
@@ -272,12 +251,12 @@ func FuzzDecode(f *testing.F) {
 
 func TestEncode_IdempotencyKey(t *testing.T) {
 	h := header()
-	plain, err := command.Encode(h, command.MemberRemove{ID: "m1"})
-	if err != nil || bytes.Contains(plain, []byte("once")) {
+	plain, err := command.Encode(h, command.MemberRetire{ID: "m1"})
+	if err != nil || bytes.Contains(plain, []byte("idempotency")) {
 		t.Fatalf("%v: %s", err, plain)
 	}
 	h.Idempotency = &command.IdempotencyKey{Caller: "token/tok-1", Key: "k", Request: "sum", Expires: time.Date(2026, 11, 6, 1, 2, 3, 0, time.UTC)}
-	got, err := command.Encode(h, command.MemberRemove{ID: "m1"})
+	got, err := command.Encode(h, command.MemberRetire{ID: "m1"})
 	if err != nil {
 		t.Fatal(err)
 	}

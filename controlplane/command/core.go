@@ -1,8 +1,6 @@
 package command
 
 import (
-	"time"
-
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -25,10 +23,6 @@ type (
 	MemberPut struct {
 		Member fleet.Member `json:"member"`
 	}
-	// MemberRemove deletes a member.
-	MemberRemove struct {
-		ID fleet.MemberID `json:"id"`
-	}
 	// GroupPut creates or updates a node group. The result is a fleet.Group.
 	GroupPut struct {
 		Put
@@ -46,10 +40,6 @@ type (
 		ID         fleet.TenantID `json:"id"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
 	}
-	// TokenPut creates an API token. The result is a fleet.Token.
-	TokenPut struct {
-		Token fleet.TokenRecord `json:"token"`
-	}
 	// TokenDelete revokes an API token. If Tenant is set, the token must belong to that tenant.
 	TokenDelete struct {
 		ID     fleet.TokenID  `json:"id"`
@@ -62,8 +52,6 @@ type (
 		Tenant fleet.TenantID `json:"tenant"`
 		Spec   fleet.HostSpec `json:"spec"`
 		Label  string         `json:"label,omitempty"`
-		// Exclusive makes a new host share its DCV record with the same tenant's wildcard of that name, and vice versa.
-		Exclusive bool `json:"exclusive,omitempty"`
 	}
 	// HostDelete deletes a host with its certificate, orders and challenges. The label stays reserved.
 	HostDelete struct {
@@ -101,12 +89,6 @@ type (
 		ID       fleet.NodeID       `json:"id"`
 		Spec     fleet.NodeSpec     `json:"spec"`
 		Identity fleet.NodeIdentity `json:"identity"`
-	}
-	// NodeRenew records a node's new key and certificate. The result is a fleet.Node.
-	NodeRenew struct {
-		ID       fleet.NodeID `json:"id"`
-		SPKI     string       `json:"spki"`
-		NotAfter time.Time    `json:"not_after"`
 	}
 	// NodePut updates a node's spec. The result is a fleet.Node.
 	NodePut struct {
@@ -186,9 +168,6 @@ func (ClusterInit) Type() Type { return TypeClusterInit }
 func (MemberPut) Type() Type { return TypeMemberPut }
 
 // Type implements Body.
-func (MemberRemove) Type() Type { return TypeMemberRemove }
-
-// Type implements Body.
 func (GroupPut) Type() Type { return TypeGroupPut }
 
 // Type implements Body.
@@ -196,9 +175,6 @@ func (TenantPut) Type() Type { return TypeTenantPut }
 
 // Type implements Body.
 func (TenantDelete) Type() Type { return TypeTenantDelete }
-
-// Type implements Body.
-func (TokenPut) Type() Type { return TypeTokenPut }
 
 // Type implements Body.
 func (TokenDelete) Type() Type { return TypeTokenDelete }
@@ -223,9 +199,6 @@ func (JoinTokenPut) Type() Type { return TypeJoinTokenPut }
 
 // Type implements Body.
 func (NodeEnroll) Type() Type { return TypeNodeEnroll }
-
-// Type implements Body.
-func (NodeRenew) Type() Type { return TypeNodeRenew }
 
 // Type implements Body.
 func (NodePut) Type() Type { return TypeNodePut }

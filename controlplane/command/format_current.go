@@ -1,6 +1,9 @@
-//go:build !previous
+//go:build !future
 
 package command
 
-// Format is the newest format of the log, and of snapshots, that this build understands. It understands all before it.
-const Format = 2
+// Format is the newest log format that this build supports. It also supports all earlier formats.
+const Format = 1
+
+// futureType matches no command. See format_future.go.
+const futureType Type = 0

@@ -17,13 +17,6 @@ type (
 		Kind    fleet.ReleaseKind `json:"kind"`
 		Version string            `json:"version"`
 	}
-	// GroupRulesetPut sets the managed rules release of a node group. Rollouts have replaced it, and it is only
-	// replayed from existing logs. The result is a fleet.Group.
-	GroupRulesetPut struct {
-		Group      fleet.GroupName    `json:"group"`
-		IfRevision uint64             `json:"if_revision,omitempty"`
-		Ruleset    fleet.GroupRuleset `json:"ruleset"`
-	}
 )
 
 // Type implements Body.
@@ -31,9 +24,6 @@ func (ReleasePut) Type() Type { return TypeReleasePut }
 
 // Type implements Body.
 func (ReleaseWithdraw) Type() Type { return TypeReleaseWithdraw }
-
-// Type implements Body.
-func (GroupRulesetPut) Type() Type { return TypeGroupRulesetPut }
 
 // NodeReleasesPut replaces the published TUF metadata of binary releases. The proposer has verified the signatures, and
 // every node verifies them again. The result is an release.Summary.

@@ -1,6 +1,10 @@
 package command
 
-import "fmt"
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
 
 // Type is the number that identifies a command in the log. New types must be appended.
 type Type uint16
@@ -9,11 +13,9 @@ type Type uint16
 const (
 	TypeClusterInit Type = iota + 1
 	TypeMemberPut
-	TypeMemberRemove
 	TypeGroupPut
 	TypeTenantPut
 	TypeTenantDelete
-	TypeTokenPut
 	TypeTokenDelete
 	TypeHostPut
 	TypeHostDelete
@@ -22,7 +24,6 @@ const (
 	TypeRuleDelete
 	TypeJoinTokenPut
 	TypeNodeEnroll
-	TypeNodeRenew
 	TypeNodePut
 	TypeNodeRevoke
 	TypeNodesReport
@@ -34,7 +35,6 @@ const (
 	TypeEntryPut
 	TypeEntryDelete
 	TypeMemberJoin
-	TypeHostPutConsul
 	TypeOriginsResolve
 	TypeLeaderTransfer
 	TypeAuditArchive
@@ -91,7 +91,6 @@ const (
 	TypeTriggerDelete
 	TypeReleasePut
 	TypeReleaseWithdraw
-	TypeGroupRulesetPut
 	TypeIntegrationPut
 	TypeIntegrationDelete
 	TypeIntegrationReplay
@@ -110,170 +109,132 @@ const (
 	TypeIncidentAdvance
 )
 
-var names = map[Type]string{
-	TypeClusterInit: "cluster_init", TypeMemberPut: "member_put", TypeMemberRemove: "member_remove", TypeGroupPut: "group_put",
-	TypeTenantPut: "tenant_put", TypeTenantDelete: "tenant_delete", TypeTokenPut: "token_put", TypeTokenDelete: "token_delete",
-	TypeHostPut: "host_put", TypeHostDelete: "host_delete", TypeHostObserve: "host_observe",
-	TypeRulePut: "rule_put", TypeRuleDelete: "rule_delete", TypeJoinTokenPut: "join_token_put",
-	TypeNodeEnroll: "node_enroll", TypeNodeRenew: "node_renew", TypeNodePut: "node_put", TypeNodeRevoke: "node_revoke",
-	TypeNodesReport: "nodes_report", TypeManifestsAdvance: "manifests_advance",
-	TypeChallengePut: "challenge_put", TypeChallengeDelete: "challenge_delete",
-	TypeOrderPut: "order_put", TypeCertificateCommit: "certificate_commit",
-	TypeEntryPut: "entry_put", TypeEntryDelete: "entry_delete",
-	TypeMemberJoin:    "member_join",
-	TypeHostPutConsul: "host_put_consul", TypeOriginsResolve: "origins_resolve",
-	TypeLeaderTransfer: "leader_transfer",
-	TypeAuditArchive:   "audit_archive", TypeAuditDrop: "audit_drop", TypeAuditCheckpoint: "audit_checkpoint",
-	TypeJoinTokensReap: "join_tokens_reap",
-	TypeUserPut:        "user_put", TypeUserDelete: "user_delete", TypeRolePut: "role_put", TypeRoleDelete: "role_delete", TypeTokenIssue: "token_issue",
-	TypeTokensUsed: "tokens_used", TypeAccessPut: "access_put", TypeApprovalPut: "approval_put", TypeApprovalDecide: "approval_decide", TypeApprovalFinish: "approval_finish",
-	TypeSnapshotStage: "snapshot_stage", TypeClusterRestore: "cluster_restore", TypeIncarnationStart: "incarnation_start",
-	TypeDrillPut:              "drill_put",
-	TypeIdempotencyKeysExpire: "idempotency_keys_expire",
-	TypeNodeRotate:            "node_rotate", TypeNodeLock: "node_lock", TypeNodeUnlock: "node_unlock",
-	TypeKEKRotate: "kek_rotate", TypeSecretsReencrypt: "secrets_reencrypt",
-	TypeMemberRetire:  "member_retire",
-	TypeGroupRekey:    "group_rekey",
-	TypeOrderProgress: "order_progress", TypeRenewalPlan: "renewal_plan",
-	TypeLockAcquire: "lock_acquire", TypeLockRelease: "lock_release",
-	TypeRegionPut: "region_put", TypeDNSSetsPut: "dns_sets_put",
-	TypeCAObserve:     "ca_observe",
-	TypeHostRetire:    "host_retire",
-	TypeOriginCertPut: "origin_cert_put", TypeOriginCertDelete: "origin_cert_delete",
-	TypeCertificateUpload: "certificate_upload", TypeCertificateRemove: "certificate_remove", TypeCertificateRenew: "certificate_renew",
-	TypeCertificateRevoke: "certificate_revoke", TypeRevocationPut: "revocation_put",
-	TypeRulesImport:     "rules_import",
-	TypeCanaryPolicyPut: "canary_policy_put", TypeRolloutsAdvance: "rollouts_advance", TypeCanaryManifestsAdvance: "canary_manifests_advance", TypeTenantQuarantine: "tenant_quarantine",
-	TypeListsChange: "lists_change", TypeFeedStage: "feed_stage", TypeFeedPut: "feed_put", TypeFeedDelete: "feed_delete", TypeTriggerPut: "trigger_put", TypeTriggerDelete: "trigger_delete",
-	TypeReleasePut: "release_put", TypeReleaseWithdraw: "release_withdraw", TypeGroupRulesetPut: "group_ruleset_put",
-	TypeIntegrationPut: "integration_put", TypeIntegrationDelete: "integration_delete", TypeIntegrationReplay: "integration_replay",
-	TypeIntegrationsProgress: "integrations_progress",
-	TypeKillSwitchPut:        "kill_switch_put", TypeKillSwitchDelete: "kill_switch_delete",
-	TypeNodeReleasesPut:  "node_releases_put",
-	TypeNodeRolloutStart: "node_rollout_start", TypeNodeRolloutAdvance: "node_rollout_advance", TypeRolloutPolicyPut: "rollout_policy_put",
-	TypeFreezePut: "freeze_put", TypeFreezeDelete: "freeze_delete",
-	TypeReleaseFindingPut: "release_finding_put", TypeReleaseFindingClose: "release_finding_close",
-	TypeIncidentOpen: "incident_open", TypeIncidentAdvance: "incident_advance",
+// descriptor describes a command type.
+type descriptor struct {
+	// name is the operation name in the audit log.
+	name string
+	// format is the log format that introduced the command.
+	format int
+	// newBody returns a pointer to a zero body.
+	newBody func() Body
+}
+
+// describe returns the descriptor of the command whose body is B.
+func describe[B any, P interface {
+	*B
+	Body
+}](name string, format int) descriptor {
+	return descriptor{name: name, format: format, newBody: func() Body { return P(new(B)) }}
+}
+
+// commands describes every command. A command that is added after a release has the format after the last released
+// one, so that it is not proposed until all members support it.
+var commands = map[Type]descriptor{
+	TypeClusterInit:            describe[ClusterInit]("cluster_init", 1),
+	TypeMemberPut:              describe[MemberPut]("member_put", 1),
+	TypeGroupPut:               describe[GroupPut]("group_put", 1),
+	TypeTenantPut:              describe[TenantPut]("tenant_put", 1),
+	TypeTenantDelete:           describe[TenantDelete]("tenant_delete", 1),
+	TypeTokenDelete:            describe[TokenDelete]("token_delete", 1),
+	TypeHostPut:                describe[HostPut]("host_put", 1),
+	TypeHostDelete:             describe[HostDelete]("host_delete", 1),
+	TypeHostObserve:            describe[HostObserve]("host_observe", 1),
+	TypeRulePut:                describe[RulePut]("rule_put", 1),
+	TypeRuleDelete:             describe[RuleDelete]("rule_delete", 1),
+	TypeJoinTokenPut:           describe[JoinTokenPut]("join_token_put", 1),
+	TypeNodeEnroll:             describe[NodeEnroll]("node_enroll", 1),
+	TypeNodePut:                describe[NodePut]("node_put", 1),
+	TypeNodeRevoke:             describe[NodeRevoke]("node_revoke", 1),
+	TypeNodesReport:            describe[NodesReport]("nodes_report", 1),
+	TypeManifestsAdvance:       describe[ManifestsAdvance]("manifests_advance", 1),
+	TypeChallengePut:           describe[ChallengePut]("challenge_put", 1),
+	TypeChallengeDelete:        describe[ChallengeDelete]("challenge_delete", 1),
+	TypeOrderPut:               describe[OrderPut]("order_put", 1),
+	TypeCertificateCommit:      describe[CertificateCommit]("certificate_commit", 1),
+	TypeEntryPut:               describe[EntryPut]("entry_put", 1),
+	TypeEntryDelete:            describe[EntryDelete]("entry_delete", 1),
+	TypeMemberJoin:             describe[MemberJoin]("member_join", 1),
+	TypeOriginsResolve:         describe[OriginsResolve]("origins_resolve", 1),
+	TypeLeaderTransfer:         describe[LeaderTransfer]("leader_transfer", 1),
+	TypeAuditArchive:           describe[AuditArchive]("audit_archive", 1),
+	TypeAuditDrop:              describe[AuditDrop]("audit_drop", 1),
+	TypeAuditCheckpoint:        describe[AuditCheckpoint]("audit_checkpoint", 1),
+	TypeJoinTokensReap:         describe[JoinTokensReap]("join_tokens_reap", 1),
+	TypeUserPut:                describe[UserPut]("user_put", 1),
+	TypeUserDelete:             describe[UserDelete]("user_delete", 1),
+	TypeRolePut:                describe[RolePut]("role_put", 1),
+	TypeRoleDelete:             describe[RoleDelete]("role_delete", 1),
+	TypeTokenIssue:             describe[TokenIssue]("token_issue", 1),
+	TypeTokensUsed:             describe[TokensUsed]("tokens_used", 1),
+	TypeAccessPut:              describe[AccessPut]("access_put", 1),
+	TypeApprovalPut:            describe[ApprovalPut]("approval_put", 1),
+	TypeApprovalDecide:         describe[ApprovalDecide]("approval_decide", 1),
+	TypeApprovalFinish:         describe[ApprovalFinish]("approval_finish", 1),
+	TypeSnapshotStage:          describe[SnapshotStage]("snapshot_stage", 1),
+	TypeClusterRestore:         describe[ClusterRestore]("cluster_restore", 1),
+	TypeIncarnationStart:       describe[IncarnationStart]("incarnation_start", 1),
+	TypeDrillPut:               describe[DrillPut]("drill_put", 1),
+	TypeIdempotencyKeysExpire:  describe[IdempotencyKeysExpire]("idempotency_keys_expire", 1),
+	TypeNodeRotate:             describe[NodeRotate]("node_rotate", 1),
+	TypeNodeLock:               describe[NodeLock]("node_lock", 1),
+	TypeNodeUnlock:             describe[NodeUnlock]("node_unlock", 1),
+	TypeMemberRetire:           describe[MemberRetire]("member_retire", 1),
+	TypeKEKRotate:              describe[KEKRotate]("kek_rotate", 1),
+	TypeSecretsReencrypt:       describe[SecretsReencrypt]("secrets_reencrypt", 1),
+	TypeGroupRekey:             describe[GroupRekey]("group_rekey", 1),
+	TypeOrderProgress:          describe[OrderProgress]("order_progress", 1),
+	TypeRenewalPlan:            describe[RenewalPlan]("renewal_plan", 1),
+	TypeLockAcquire:            describe[LockAcquire]("lock_acquire", 1),
+	TypeLockRelease:            describe[LockRelease]("lock_release", 1),
+	TypeRegionPut:              describe[RegionPut]("region_put", 1),
+	TypeDNSSetsPut:             describe[DNSSetsPut]("dns_sets_put", 1),
+	TypeCAObserve:              describe[CAObserve]("ca_observe", 1),
+	TypeHostRetire:             describe[HostRetire]("host_retire", 1),
+	TypeOriginCertPut:          describe[OriginCertPut]("origin_cert_put", 1),
+	TypeOriginCertDelete:       describe[OriginCertDelete]("origin_cert_delete", 1),
+	TypeCertificateUpload:      describe[CertificateUpload]("certificate_upload", 1),
+	TypeCertificateRemove:      describe[CertificateRemove]("certificate_remove", 1),
+	TypeCertificateRenew:       describe[CertificateRenew]("certificate_renew", 1),
+	TypeCertificateRevoke:      describe[CertificateRevoke]("certificate_revoke", 1),
+	TypeRevocationPut:          describe[RevocationPut]("revocation_put", 1),
+	TypeRulesImport:            describe[RulesImport]("rules_import", 1),
+	TypeCanaryPolicyPut:        describe[CanaryPolicyPut]("canary_policy_put", 1),
+	TypeRolloutsAdvance:        describe[RolloutsAdvance]("rollouts_advance", 1),
+	TypeCanaryManifestsAdvance: describe[CanaryManifestsAdvance]("canary_manifests_advance", 1),
+	TypeTenantQuarantine:       describe[TenantQuarantine]("tenant_quarantine", 1),
+	TypeListsChange:            describe[ListsChange]("lists_change", 1),
+	TypeFeedStage:              describe[FeedStage]("feed_stage", 1),
+	TypeFeedPut:                describe[FeedPut]("feed_put", 1),
+	TypeFeedDelete:             describe[FeedDelete]("feed_delete", 1),
+	TypeTriggerPut:             describe[TriggerPut]("trigger_put", 1),
+	TypeTriggerDelete:          describe[TriggerDelete]("trigger_delete", 1),
+	TypeReleasePut:             describe[ReleasePut]("release_put", 1),
+	TypeReleaseWithdraw:        describe[ReleaseWithdraw]("release_withdraw", 1),
+	TypeIntegrationPut:         describe[IntegrationPut]("integration_put", 1),
+	TypeIntegrationDelete:      describe[IntegrationDelete]("integration_delete", 1),
+	TypeIntegrationReplay:      describe[IntegrationReplay]("integration_replay", 1),
+	TypeIntegrationsProgress:   describe[IntegrationsProgress]("integrations_progress", 1),
+	TypeKillSwitchPut:          describe[KillSwitchPut]("kill_switch_put", 1),
+	TypeKillSwitchDelete:       describe[KillSwitchDelete]("kill_switch_delete", 1),
+	TypeNodeReleasesPut:        describe[NodeReleasesPut]("node_releases_put", 1),
+	TypeNodeRolloutStart:       describe[NodeRolloutStart]("node_rollout_start", 1),
+	TypeNodeRolloutAdvance:     describe[NodeRolloutAdvance]("node_rollout_advance", 1),
+	TypeRolloutPolicyPut:       describe[RolloutPolicyPut]("rollout_policy_put", 1),
+	TypeFreezePut:              describe[FreezePut]("freeze_put", 1),
+	TypeFreezeDelete:           describe[FreezeDelete]("freeze_delete", 1),
+	TypeReleaseFindingPut:      describe[ReleaseFindingPut]("release_finding_put", 1),
+	TypeReleaseFindingClose:    describe[ReleaseFindingClose]("release_finding_close", 1),
+	TypeIncidentOpen:           describe[IncidentOpen]("incident_open", 1),
+	TypeIncidentAdvance:        describe[IncidentAdvance]("incident_advance", 1),
 }
 
 // String returns the command's stable name, as used in the audit log.
 func (t Type) String() string {
-	if n, ok := names[t]; ok {
-		return n
+	if d, ok := commands[t]; ok {
+		return d.name
 	}
 	return fmt.Sprintf("command_%d", uint16(t))
 }
 
 // Types returns all command types in numeric order.
-func Types() []Type {
-	ts := make([]Type, 0, len(bodies))
-	for t := TypeClusterInit; int(t) <= len(bodies); t++ {
-		ts = append(ts, t)
-	}
-	return ts
-}
-
-// bodies maps each type to a constructor of its zero body.
-var bodies = map[Type]func() Body{
-	TypeClusterInit:            func() Body { return &ClusterInit{} },
-	TypeMemberPut:              func() Body { return &MemberPut{} },
-	TypeMemberRemove:           func() Body { return &MemberRemove{} },
-	TypeGroupPut:               func() Body { return &GroupPut{} },
-	TypeTenantPut:              func() Body { return &TenantPut{} },
-	TypeTenantDelete:           func() Body { return &TenantDelete{} },
-	TypeTokenPut:               func() Body { return &TokenPut{} },
-	TypeTokenDelete:            func() Body { return &TokenDelete{} },
-	TypeHostPut:                func() Body { return &HostPut{} },
-	TypeHostDelete:             func() Body { return &HostDelete{} },
-	TypeHostObserve:            func() Body { return &HostObserve{} },
-	TypeRulePut:                func() Body { return &RulePut{} },
-	TypeRuleDelete:             func() Body { return &RuleDelete{} },
-	TypeJoinTokenPut:           func() Body { return &JoinTokenPut{} },
-	TypeNodeEnroll:             func() Body { return &NodeEnroll{} },
-	TypeNodeRenew:              func() Body { return &NodeRenew{} },
-	TypeNodePut:                func() Body { return &NodePut{} },
-	TypeNodeRevoke:             func() Body { return &NodeRevoke{} },
-	TypeNodesReport:            func() Body { return &NodesReport{} },
-	TypeManifestsAdvance:       func() Body { return &ManifestsAdvance{} },
-	TypeChallengePut:           func() Body { return &ChallengePut{} },
-	TypeChallengeDelete:        func() Body { return &ChallengeDelete{} },
-	TypeOrderPut:               func() Body { return &OrderPut{} },
-	TypeCertificateCommit:      func() Body { return &CertificateCommit{} },
-	TypeEntryPut:               func() Body { return &EntryPut{} },
-	TypeEntryDelete:            func() Body { return &EntryDelete{} },
-	TypeMemberJoin:             func() Body { return &MemberJoin{} },
-	TypeHostPutConsul:          func() Body { return &HostPutConsul{} },
-	TypeOriginsResolve:         func() Body { return &OriginsResolve{} },
-	TypeLeaderTransfer:         func() Body { return &LeaderTransfer{} },
-	TypeAuditArchive:           func() Body { return &AuditArchive{} },
-	TypeAuditDrop:              func() Body { return &AuditDrop{} },
-	TypeAuditCheckpoint:        func() Body { return &AuditCheckpoint{} },
-	TypeJoinTokensReap:         func() Body { return &JoinTokensReap{} },
-	TypeUserPut:                func() Body { return &UserPut{} },
-	TypeUserDelete:             func() Body { return &UserDelete{} },
-	TypeRolePut:                func() Body { return &RolePut{} },
-	TypeRoleDelete:             func() Body { return &RoleDelete{} },
-	TypeTokenIssue:             func() Body { return &TokenIssue{} },
-	TypeTokensUsed:             func() Body { return &TokensUsed{} },
-	TypeAccessPut:              func() Body { return &AccessPut{} },
-	TypeApprovalPut:            func() Body { return &ApprovalPut{} },
-	TypeApprovalDecide:         func() Body { return &ApprovalDecide{} },
-	TypeApprovalFinish:         func() Body { return &ApprovalFinish{} },
-	TypeSnapshotStage:          func() Body { return &SnapshotStage{} },
-	TypeClusterRestore:         func() Body { return &ClusterRestore{} },
-	TypeIncarnationStart:       func() Body { return &IncarnationStart{} },
-	TypeDrillPut:               func() Body { return &DrillPut{} },
-	TypeIdempotencyKeysExpire:  func() Body { return &IdempotencyKeysExpire{} },
-	TypeNodeRotate:             func() Body { return &NodeRotate{} },
-	TypeNodeLock:               func() Body { return &NodeLock{} },
-	TypeNodeUnlock:             func() Body { return &NodeUnlock{} },
-	TypeKEKRotate:              func() Body { return &KEKRotate{} },
-	TypeSecretsReencrypt:       func() Body { return &SecretsReencrypt{} },
-	TypeMemberRetire:           func() Body { return &MemberRetire{} },
-	TypeGroupRekey:             func() Body { return &GroupRekey{} },
-	TypeOrderProgress:          func() Body { return &OrderProgress{} },
-	TypeRenewalPlan:            func() Body { return &RenewalPlan{} },
-	TypeLockAcquire:            func() Body { return &LockAcquire{} },
-	TypeLockRelease:            func() Body { return &LockRelease{} },
-	TypeRegionPut:              func() Body { return &RegionPut{} },
-	TypeDNSSetsPut:             func() Body { return &DNSSetsPut{} },
-	TypeCAObserve:              func() Body { return &CAObserve{} },
-	TypeHostRetire:             func() Body { return &HostRetire{} },
-	TypeOriginCertPut:          func() Body { return &OriginCertPut{} },
-	TypeOriginCertDelete:       func() Body { return &OriginCertDelete{} },
-	TypeCertificateUpload:      func() Body { return &CertificateUpload{} },
-	TypeCertificateRemove:      func() Body { return &CertificateRemove{} },
-	TypeCertificateRenew:       func() Body { return &CertificateRenew{} },
-	TypeCertificateRevoke:      func() Body { return &CertificateRevoke{} },
-	TypeRevocationPut:          func() Body { return &RevocationPut{} },
-	TypeRulesImport:            func() Body { return &RulesImport{} },
-	TypeCanaryPolicyPut:        func() Body { return &CanaryPolicyPut{} },
-	TypeRolloutsAdvance:        func() Body { return &RolloutsAdvance{} },
-	TypeCanaryManifestsAdvance: func() Body { return &CanaryManifestsAdvance{} },
-	TypeTenantQuarantine:       func() Body { return &TenantQuarantine{} },
-	TypeListsChange:            func() Body { return &ListsChange{} },
-	TypeFeedStage:              func() Body { return &FeedStage{} },
-	TypeFeedPut:                func() Body { return &FeedPut{} },
-	TypeFeedDelete:             func() Body { return &FeedDelete{} },
-	TypeTriggerPut:             func() Body { return &TriggerPut{} },
-	TypeTriggerDelete:          func() Body { return &TriggerDelete{} },
-	TypeReleasePut:             func() Body { return &ReleasePut{} },
-	TypeReleaseWithdraw:        func() Body { return &ReleaseWithdraw{} },
-	TypeGroupRulesetPut:        func() Body { return &GroupRulesetPut{} },
-	TypeIntegrationPut:         func() Body { return &IntegrationPut{} },
-	TypeIntegrationDelete:      func() Body { return &IntegrationDelete{} },
-	TypeIntegrationReplay:      func() Body { return &IntegrationReplay{} },
-	TypeIntegrationsProgress:   func() Body { return &IntegrationsProgress{} },
-	TypeKillSwitchPut:          func() Body { return &KillSwitchPut{} },
-	TypeKillSwitchDelete:       func() Body { return &KillSwitchDelete{} },
-	TypeNodeReleasesPut:        func() Body { return &NodeReleasesPut{} },
-	TypeNodeRolloutStart:       func() Body { return &NodeRolloutStart{} },
-	TypeNodeRolloutAdvance:     func() Body { return &NodeRolloutAdvance{} },
-	TypeRolloutPolicyPut:       func() Body { return &RolloutPolicyPut{} },
-	TypeFreezePut:              func() Body { return &FreezePut{} },
-	TypeFreezeDelete:           func() Body { return &FreezeDelete{} },
-	TypeReleaseFindingPut:      func() Body { return &ReleaseFindingPut{} },
-	TypeReleaseFindingClose:    func() Body { return &ReleaseFindingClose{} },
-	TypeIncidentOpen:           func() Body { return &IncidentOpen{} },
-	TypeIncidentAdvance:        func() Body { return &IncidentAdvance{} },
-}
+func Types() []Type { return slices.Sorted(maps.Keys(commands)) }

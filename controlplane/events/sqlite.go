@@ -233,20 +233,7 @@ func openDay(dir, name string) (*day, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := addHits(db); err != nil {
-		return nil, errors.Join(fmt.Errorf("upgrade %s: %w", path, err), db.Close())
-	}
 	return &day{name: name, path: path, db: db}, nil
-}
-
-// addHits adds the hits column to a file from an earlier version, in which each event is one hit.
-func addHits(db *sql.DB) error {
-	var n int
-	if err := db.QueryRow(`SELECT count(*) FROM pragma_table_info('events') WHERE name = 'hits'`).Scan(&n); err != nil || n > 0 {
-		return err
-	}
-	_, err := db.Exec(`ALTER TABLE events ADD COLUMN hits INTEGER NOT NULL DEFAULT 1`)
-	return err
 }
 
 // openDB opens a database that syncs every commit. The cache is sized for the indexes, and WAL checkpoints are large.

@@ -34,35 +34,6 @@ func (p *processor) checkCaller() error {
 	return nil
 }
 
-// applyAccess applies the commands that manage users, roles, tokens and approvals. It reports whether it handled b.
-func (p *processor) applyAccess(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.UserPut:
-		obj, err = p.userPut(b)
-	case *command.UserDelete:
-		err = p.userDelete(b)
-	case *command.RolePut:
-		obj, err = p.rolePut(b)
-	case *command.RoleDelete:
-		err = p.roleDelete(b)
-	case *command.TokenIssue:
-		obj, err = p.tokenIssue(b)
-	case *command.TokensUsed:
-		p.tokensUsed(b)
-	case *command.AccessPut:
-		obj, err = p.accessPut(b)
-	case *command.ApprovalPut:
-		obj, err = p.approvalPut(b)
-	case *command.ApprovalDecide:
-		obj, err = p.approvalDecide(b)
-	case *command.ApprovalFinish:
-		obj, err = p.approvalFinish(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 func (p *processor) userPut(b *command.UserPut) (any, error) {
 	before, ok := p.tx.User(b.ID)
 	if err := checkPreconditions(b.Put, ok, before.Meta, "user "+string(b.ID)); err != nil {

@@ -113,7 +113,7 @@ func TestUsersRolesAndTokens(t *testing.T) {
 		{name: "delete last administrator", given: onlyAlice, when: command.UserDelete{ID: "alice"}, wantErr: fleet.ErrConflict},
 		{name: "demote last administrator", given: onlyAlice, when: with(user("alice", fleet.RoleAnalyst), func(b *command.UserPut) { b.Create = false }), wantErr: fleet.ErrConflict},
 		{name: "delete last administrator's token", given: onlyAlice, when: command.TokenDelete{ID: "u1"}, wantErr: fleet.ErrConflict},
-		{name: "restricted operator token does not prevent lockout", given: append([]command.Body{with(operatorToken("op2"), func(b *command.TokenPut) { b.Token.Permissions = []fleet.Permission{fleet.PermHostsRead} })}, onlyAlice...), when: disabled("alice", fleet.RoleAdministrator), wantErr: fleet.ErrConflict},
+		{name: "restricted operator token does not prevent lockout", given: append([]command.Body{with(operatorToken("op2"), func(b *command.TokenIssue) { b.Token.Permissions = []fleet.Permission{fleet.PermHostsRead} })}, onlyAlice...), when: disabled("alice", fleet.RoleAdministrator), wantErr: fleet.ErrConflict},
 
 		{name: "create role", when: role("r", "acme", fleet.PermHostsRead, fleet.PermRulesRead), object: "role/r@acme", tenant: "acme"},
 		{name: "role with built-in name", when: role("administrator", "acme", fleet.PermHostsRead), wantErr: fleet.ErrConflict},

@@ -10,26 +10,6 @@ import (
 // maxChain is the maximum size of a PEM certificate chain in bytes. Nodes reject longer chains.
 const maxChain = 64 << 10
 
-// applyCertificates applies the commands that upload, remove, renew and revoke certificates. It reports whether it
-// handled b.
-func (p *processor) applyCertificates(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.CertificateUpload:
-		obj, err = p.certificateUpload(b)
-	case *command.CertificateRemove:
-		obj, err = p.certificateRemove(b)
-	case *command.CertificateRenew:
-		obj, err = p.certificateRenew(b)
-	case *command.CertificateRevoke:
-		obj, err = p.certificateRevoke(b)
-	case *command.RevocationPut:
-		err = p.revocationPut(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 func (p *processor) certificateUpload(b *command.CertificateUpload) (any, error) {
 	c := b.Certificate
 	h, ok := p.tx.Host(c.Host)

@@ -30,7 +30,8 @@ func (p *processor) claim(h *fleet.Host, b *command.HostPut) (waiting bool, err 
 	}
 	p.tx.PutLabel(fleet.Label{Label: b.Label, Host: h.Name})
 	h.Desired.Label, h.Desired.ClaimExpiresAt = b.Label, p.header.Time.Add(fleet.ClaimLifetime)
-	if sibling, _, ok := p.tx.TenantHost(h.Tenant, h.Name.Sibling()); ok && b.Exclusive && !sibling.Deleting() {
+	// A name and its wildcard are validated through the same DNS record, so they share its label.
+	if sibling, _, ok := p.tx.TenantHost(h.Tenant, h.Name.Sibling()); ok && !sibling.Deleting() {
 		h.Desired.DCVLabel = sibling.Desired.DCV()
 	}
 	unknown := fleet.Condition{State: fleet.ConditionUnknown, Since: p.header.Time, NextCheck: p.header.Time}

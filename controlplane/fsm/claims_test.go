@@ -12,11 +12,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// exclusive returns a claim as the API creates it.
-func exclusive(name fleet.HostName, tenantID fleet.TenantID, label string) command.HostPut {
-	return with(host(name, tenantID, label), func(b *command.HostPut) { b.Exclusive = true })
-}
-
 // prove returns an observation that the tenant's ownership record exists.
 func prove(name fleet.HostName, tenantID fleet.TenantID) command.HostObserve {
 	return command.HostObserve{Name: name, Tenant: tenantID, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}}
@@ -26,10 +21,10 @@ func TestClaims(t *testing.T) {
 	parent := []command.Body{host("shop.example.org", "beta", "ly"), prove("shop.example.org", "beta")}
 	wild := []command.Body{host("*.wild.example.org", "beta", "ly"), prove("*.wild.example.org", "beta")}
 	rejected := func(name string, given []command.Body, tenantID fleet.HostName) testCase {
-		return testCase{name: name, given: given, when: exclusive(tenantID, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"}
+		return testCase{name: name, given: given, when: host(tenantID, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"}
 	}
 	claimed := func(name string, given []command.Body, h fleet.HostName, tenantID fleet.TenantID) testCase {
-		return testCase{name: name, given: given, when: exclusive(h, tenantID, "lz"), object: "host/" + string(h), tenant: tenantID}
+		return testCase{name: name, given: given, when: host(h, tenantID, "lz"), object: "host/" + string(h), tenant: tenantID}
 	}
 	shared := func(name string, given []command.Body, h fleet.HostName, label string) testCase {
 		tc := claimed(name, given, h, "beta")
@@ -58,17 +53,17 @@ func TestClaims(t *testing.T) {
 		shared("base shares DCV record with wildcard", wild, "wild.example.org", "ly"),
 		shared("wildcard shares DCV record with base", parent, "*.shop.example.org", "ly"),
 		shared("recreated name shares DCV record with wildcard", []command.Body{
-			exclusive("shop.example.org", "beta", "ly"), exclusive("*.shop.example.org", "beta", "lx"), command.HostDelete{Name: "shop.example.org", Tenant: "beta"},
+			host("shop.example.org", "beta", "ly"), host("*.shop.example.org", "beta", "lx"), command.HostDelete{Name: "shop.example.org", Tenant: "beta"},
 		}, "shop.example.org", "ly"),
 		shared("no DCV sharing with deleting wildcard", append(slices.Clone(wild), command.HostRetire{Name: "*.wild.example.org", Tenant: "beta"}), "wild.example.org", "lz"),
 		rejected("proof outlives its DNS record", append(slices.Clone(parent), command.HostObserve{Name: "shop.example.org", Tenant: "beta"}), "shop.example.org"),
-		{name: "claim with Consul origin", given: parent, when: command.HostPutConsul{HostPut: with(exclusive("www.shop.example.org", "acme", "lz"), func(b *command.HostPut) { b.Spec = spec("consul://web") })}, wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE"},
+		{name: "claim with Consul origin", given: parent, when: with(host("www.shop.example.org", "acme", "lz"), func(b *command.HostPut) { b.Spec = spec("consul://web") }), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE"},
 	})
 }
 
 func TestClaims_Waiting(t *testing.T) {
 	const name = "a.example.com" // acme's unproven host, which has a certificate
-	waiting := []command.Body{exclusive(name, "beta", "ly")}
+	waiting := []command.Body{host(name, "beta", "ly")}
 	proven := append(slices.Clone(waiting), prove(name, "beta"))
 	missing := func(tenantID fleet.TenantID) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -84,7 +79,7 @@ func TestClaims_Waiting(t *testing.T) {
 				t.Errorf("got %+v, want %+v", h.Desired, want)
 			}
 		}},
-		{name: "no DCV sharing across tenants", when: exclusive("*."+name, "beta", "ly"), tenant: "beta", then: func(t *testing.T, v *state.View) {
+		{name: "no DCV sharing across tenants", when: host("*."+name, "beta", "ly"), tenant: "beta", then: func(t *testing.T, v *state.View) {
 			if h, _, _ := v.TenantHost("beta", "*."+name); h.Desired.DCV() != "ly" {
 				t.Errorf("DCV label = %s, want ly", h.Desired.DCV())
 			}
@@ -101,11 +96,11 @@ func TestClaims_Waiting(t *testing.T) {
 			}
 		}},
 		{name: "order is rejected", given: waiting, when: order("ob", name, "beta", 9), wantErr: fleet.ErrNotFound},
-		{name: "blocks tenant deletion", given: []command.Body{tenant("x"), exclusive(name, "x", "ly")}, when: command.TenantDelete{ID: "x"}, wantErr: fleet.ErrConflict},
+		{name: "blocks tenant deletion", given: []command.Body{tenant("x"), host(name, "x", "ly")}, when: command.TenantDelete{ID: "x"}, wantErr: fleet.ErrConflict},
 		{name: "proof evicts the host", given: waiting, when: prove(name, "beta"), operation: "host_retire", tenant: "acme", reason: "another account proved", then: missing("acme")},
 		{name: "evicted by the host's proof", given: waiting, when: prove(name, "acme"), operation: "host_retire", tenant: "beta", reason: "another account proved", then: missing("beta")},
 		{name: "late proof of the loser", given: proven, when: prove(name, "acme"), wantErr: fleet.ErrConflict},
-		{name: "proven claim excludes others", given: proven, when: exclusive("x."+name, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"},
+		{name: "proven claim excludes others", given: proven, when: host("x."+name, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"},
 		{name: "promotion inherits nothing", given: proven, when: command.HostDelete{Name: name, Tenant: "acme"}, tenant: "acme", then: func(t *testing.T, v *state.View) {
 			if h, _ := v.Host(name); h.Tenant != "beta" || h.Desired.Label != "ly" || h.Unproven() {
 				t.Errorf("host = %+v, want beta's, proven", h)
@@ -139,7 +134,7 @@ func TestClaims_RandomHistories(t *testing.T) {
 			switch c := model[k]; {
 			case c == nil:
 				excluded := slices.ContainsFunc(rivals, func(o claimKey) bool { return model[o].proven })
-				r := w.apply(t, exclusive(k.name, k.tenant, fmt.Sprint("claim", n)))
+				r := w.apply(t, host(k.name, k.tenant, fmt.Sprint("claim", n)))
 				if got := r.Err != nil; got != excluded {
 					t.Fatalf("seed %d: claim %v: error %v, want rejected = %t", seed, k, r.Err, excluded)
 				}

@@ -70,15 +70,6 @@ func (p *processor) memberPut(b *command.MemberPut) (any, error) {
 	return m, p.audit(b, "member/"+string(m.ID), "", before, m)
 }
 
-func (p *processor) memberRemove(b *command.MemberRemove) error {
-	before, ok := p.tx.Member(b.ID)
-	if !ok {
-		return fleet.NewError(fleet.ErrNotFound, "member", "member %s does not exist", b.ID)
-	}
-	p.tx.DeleteMember(b.ID)
-	return p.audit(b, "member/"+string(b.ID), "", before, nil)
-}
-
 func (p *processor) joinTokenPut(b *command.JoinTokenPut) (any, error) {
 	t := b.Token
 	if err := fleet.ValidateID("token", t.ID); err != nil {

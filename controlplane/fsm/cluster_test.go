@@ -56,14 +56,13 @@ func TestMembersAndJoinTokens(t *testing.T) {
 				t.Error(m)
 			}
 		}},
-		{name: "put member after removal", given: []command.Body{command.MemberRemove{ID: "m1"}}, when: command.MemberPut{Member: fleet.Member{ID: "m1"}}, object: "member/m1"},
 		{name: "member without ID", when: command.MemberPut{}, wantErr: fleet.ErrInvalid, errContains: "member"},
-		{name: "remove member", when: command.MemberRemove{ID: "m1"}, object: "member/m1", then: func(t *testing.T, v *state.View) {
+		{name: "remove member", when: command.MemberRetire{ID: "m1"}, object: "member/m1", then: func(t *testing.T, v *state.View) {
 			if len(v.Members()) != 0 {
 				t.Error(v.Members())
 			}
 		}},
-		{name: "remove unknown member", when: command.MemberRemove{ID: "m9"}, wantErr: fleet.ErrNotFound, errContains: "m9"},
+		{name: "remove unknown member", when: command.MemberRetire{ID: "m9"}, wantErr: fleet.ErrNotFound, errContains: "m9"},
 		{name: "join", when: command.MemberJoin{Token: "jm", Member: fleet.Member{ID: "m2"}}, object: "member/m2", then: func(t *testing.T, v *state.View) {
 			if j, _ := v.JoinToken("jm"); j.UsedBy != "m2" {
 				t.Error(j.UsedBy)

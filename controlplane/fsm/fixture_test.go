@@ -76,7 +76,9 @@ func (w *fixture) applyBatch(t testing.TB, entries [][]byte) {
 func (w *fixture) mustApply(t testing.TB, bs ...command.Body) *fixture {
 	t.Helper()
 	for _, b := range bs {
-		if r := w.apply(t, b); r.Err != nil {
+		if d, ok := b.(deployRuleset); ok {
+			d.writeTo(w.state)
+		} else if r := w.apply(t, b); r.Err != nil {
 			t.Fatalf("%s: %v", b.Type(), r.Err)
 		}
 	}
@@ -157,12 +159,12 @@ func clusterInit() command.ClusterInit {
 	}
 }
 
-func operatorToken(id fleet.TokenID) command.TokenPut {
-	return command.TokenPut{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleOperator}, Hash: secretHash}}
+func operatorToken(id fleet.TokenID) command.TokenIssue {
+	return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleOperator}, Hash: secretHash}}
 }
 
-func tenantToken(id fleet.TokenID, tenant fleet.TenantID) command.TokenPut {
-	return command.TokenPut{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleTenant, Tenant: tenant}, Hash: secretHash}}
+func tenantToken(id fleet.TokenID, tenant fleet.TenantID) command.TokenIssue {
+	return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleTenant, Tenant: tenant}, Hash: secretHash}}
 }
 
 func tenant(id fleet.TenantID) command.TenantPut {

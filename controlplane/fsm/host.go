@@ -10,9 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hostPut creates or updates a host. Consul origins are accepted only if allowConsul is set. They use a separate
-// command because older members would otherwise reject an entry that newer members accept.
-func (p *processor) hostPut(cmd command.Body, b *command.HostPut, allowConsul bool) (any, error) {
+func (p *processor) hostPut(b *command.HostPut) (any, error) {
 	before, waiting, exists := p.tx.TenantHost(b.Tenant, b.Name)
 	if err := checkNotDeleting(before); err != nil {
 		return nil, err
@@ -42,7 +40,7 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, allowConsul bo
 		return nil, fleet.Invalid("host", "%s is in the edge zone %s, which is reserved: use a name in your domain", h.Name, cluster.Zone)
 	}
 	servers := h
-	if allowConsul {
+	if slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) {
 		var err error
 		if servers, err = p.checkServices(h); err != nil {
 			return nil, err
@@ -54,7 +52,7 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, allowConsul bo
 	switch {
 	case waiting:
 		p.tx.PutClaim(h)
-		return h, p.audit(cmd, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
+		return h, p.audit(b, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
 	case exists:
 		p.stageHost(before, h.Spec)
 	default:
@@ -65,7 +63,7 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, allowConsul bo
 	if h.Spec.Certificate != fleet.CertificateACME {
 		p.deleteOrders(h.Name)
 	}
-	return h, p.audit(cmd, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
+	return h, p.audit(b, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
 }
 
 func (p *processor) edgeAddresses() []netip.Addr {

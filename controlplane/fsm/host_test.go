@@ -188,21 +188,21 @@ func TestHostRetire(t *testing.T) {
 		{name: "stale revision", when: command.HostRetire{Name: a, Tenant: "acme", IfRevision: 1}, wantErr: fleet.ErrConflict, errContains: "modified concurrently"},
 		{name: "retire twice", given: retired, when: retire, wantErr: fleet.ErrConflict, errContains: "being deleted"},
 		{name: "update while deleting", given: retired, when: updateHost(a, "acme", "https://203.0.113.1"), wantErr: fleet.ErrConflict, errContains: "being deleted"},
-		{name: "claim by same tenant while deleting", given: retired, when: exclusive(a, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "being deleted"},
-		{name: "claim by another tenant while deleting", given: retired, when: exclusive(a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
-		{name: "claim of subdomain while deleting", given: retired, when: exclusive("b."+a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
+		{name: "claim by same tenant while deleting", given: retired, when: host(a, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "being deleted"},
+		{name: "claim by another tenant while deleting", given: retired, when: host(a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
+		{name: "claim of subdomain while deleting", given: retired, when: host("b."+a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
 		{name: "stale observation", given: retired, when: command.HostObserve{Name: a, Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}, wantErr: fleet.ErrConflict},
 		{name: "new order", given: retired, when: order("oz", a, "acme", 9), wantErr: fleet.ErrConflict},
 		{name: "commit of pending order", given: retired, when: commit("oa2", a, "acme", 2), wantErr: fleet.ErrConflict, errContains: "not in progress"},
 		{name: "challenge", given: retired, when: command.ChallengePut{Challenge: fleet.Challenge{Host: a, Type: fleet.ChallengeDNS01, Token: "t", Response: "r"}}, wantErr: fleet.ErrConflict},
 		{name: "blocks tenant deletion", given: retired, when: command.TenantDelete{ID: "acme"}, wantErr: fleet.ErrConflict, errContains: "hosts"},
-		{name: "name is free after deletion", given: deleted, when: exclusive(a, "beta", "lz"), object: "host/" + a, tenant: "beta"},
-		{name: "label stays reserved after deletion", given: deleted, when: exclusive(a, "beta", "la"), wantErr: fleet.ErrConflict, errContains: "issued before"},
+		{name: "name is free after deletion", given: deleted, when: host(a, "beta", "lz"), object: "host/" + a, tenant: "beta"},
+		{name: "label stays reserved after deletion", given: deleted, when: host(a, "beta", "la"), wantErr: fleet.ErrConflict, errContains: "issued before"},
 	})
 }
 
-func consulHost(origins ...string) command.HostPutConsul {
-	return command.HostPutConsul{HostPut: updateHost("a.example.com", "acme", origins...)}
+func consulHost(origins ...string) command.HostPut {
+	return updateHost("a.example.com", "acme", origins...)
 }
 
 // resolve returns a command that resolves one service of a host to the given instances.
@@ -247,7 +247,7 @@ func TestConsulOrigins(t *testing.T) {
 		for j := range fleet.MaxOriginsPerHost {
 			urls = append(urls, fmt.Sprintf("consul://s%d", 16*i+j))
 		}
-		many = append(many, command.HostPutConsul{HostPut: with(host(fleet.HostName(fmt.Sprintf("m%d.example.org", i)), "acme", fmt.Sprintf("lm%d", i)), func(b *command.HostPut) { b.Spec = spec(urls...) })})
+		many = append(many, with(host(fleet.HostName(fmt.Sprintf("m%d.example.org", i)), "acme", fmt.Sprintf("lm%d", i)), func(b *command.HostPut) { b.Spec = spec(urls...) }))
 	}
 	runCases(t, []testCase{
 		{name: "service and server", when: named, object: "host/" + a, tenant: "acme"},

@@ -7,26 +7,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (p *processor) applyLists(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.ListsChange:
-		obj, err = p.listsChange(b)
-	case *command.FeedStage:
-		err = p.feedStage(b)
-	case *command.FeedPut:
-		obj, err = p.feedPut(b)
-	case *command.FeedDelete:
-		err = p.feedDelete(b)
-	case *command.TriggerPut:
-		obj, err = p.triggerPut(b)
-	case *command.TriggerDelete:
-		err = p.triggerDelete(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 func (p *processor) requireTenant(t fleet.TenantID) error {
 	if _, known := p.tx.Tenant(t); !known {
 		return fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", t)

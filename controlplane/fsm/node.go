@@ -53,17 +53,6 @@ func (p *processor) activeNode(id fleet.NodeID) (fleet.Node, error) {
 	return n, nil
 }
 
-func (p *processor) nodeRenew(b *command.NodeRenew) (any, error) {
-	before, err := p.activeNode(b.ID)
-	if err != nil {
-		return nil, err
-	}
-	n := before
-	n.Identity.SPKI, n.Identity.NotAfter, n.Meta = b.SPKI, b.NotAfter, p.meta(before.Meta)
-	p.tx.PutNode(n)
-	return n, p.audit(b, "node/"+string(n.ID), "", before, n)
-}
-
 func (p *processor) nodePut(b *command.NodePut) (any, error) {
 	before, ok := p.tx.Node(b.ID)
 	if b.Create && !ok {

@@ -47,14 +47,6 @@ func TestNodes(t *testing.T) {
 		{name: "address of revoked node", given: revoked, when: enroll("j2", "n2", "198.51.100.1"), object: "node/n2"},
 		{name: "no addresses", when: with(enroll("j2", "n2", "198.51.100.2"), func(b *command.NodeEnroll) { b.Spec.Addresses = nil }), wantErr: fleet.ErrInvalid, errContains: "1 to 16"},
 
-		{name: "renew", when: command.NodeRenew{ID: "n1", SPKI: "new", NotAfter: noon}, object: "node/n1", then: func(t *testing.T, v *state.View) {
-			if n, _ := v.Node("n1"); n.Identity.SPKI != "new" || string(n.Identity.HPKE) != "public" {
-				t.Errorf("%+v", n.Identity)
-			}
-		}},
-		{name: "renew revoked node", given: revoked, when: command.NodeRenew{ID: "n1"}, wantErr: fleet.ErrDenied, errContains: "was revoked"},
-		{name: "renew unknown node", when: command.NodeRenew{ID: "n9"}, wantErr: fleet.ErrNotFound},
-
 		{name: "cordon", when: command.NodePut{ID: "n1", Spec: with(nodeSpec("198.51.100.1"), func(s *fleet.NodeSpec) { s.Cordoned = true })}, object: "node/n1"},
 		{name: "move to another group", when: command.NodePut{ID: "n1", Spec: with(nodeSpec("198.51.100.1"), func(s *fleet.NodeSpec) { s.Group = "second" })}, object: "node/n1"},
 		{name: "move to unknown group", when: command.NodePut{ID: "n1", Spec: with(nodeSpec("198.51.100.1"), func(s *fleet.NodeSpec) { s.Group = "nowhere" })}, wantErr: fleet.ErrNotFound, errContains: "nowhere"},

@@ -8,34 +8,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// applyNodeRollouts applies the commands for node rollouts, freezes, findings and incidents. It reports whether it
-// handled b.
-func (p *processor) applyNodeRollouts(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.NodeRolloutStart:
-		obj, err = p.nodeRolloutStart(b)
-	case *command.NodeRolloutAdvance:
-		obj, err = p.nodeRolloutAdvance(b)
-	case *command.RolloutPolicyPut:
-		obj, err = p.rolloutPolicyPut(b)
-	case *command.FreezePut:
-		obj, err = p.freezePut(b)
-	case *command.FreezeDelete:
-		err = p.freezeDelete(b)
-	case *command.ReleaseFindingPut:
-		obj, err = p.releaseFindingPut(b)
-	case *command.ReleaseFindingClose:
-		obj, err = p.releaseFindingClose(b)
-	case *command.IncidentOpen:
-		obj, err = p.incidentOpen(b)
-	case *command.IncidentAdvance:
-		obj, err = p.incidentAdvance(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 func rolloutObject(r fleet.NodeRollout) string { return "node_rollout/" + string(r.ID) }
 
 func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {

@@ -148,14 +148,13 @@ func (d generator) desiredState() command.Body {
 		return command.TenantDelete{ID: d.tenant(), IfRevision: d.put().IfRevision}
 	case 4:
 		role := pick(d, fleet.RoleOperator, fleet.RoleTenant)
-		return command.TokenPut{Token: fleet.TokenRecord{Token: fleet.Token{ID: d.token(), Role: role, Tenant: d.tenant()}, Hash: secretHash}}
+		return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: d.token(), Role: role, Tenant: d.tenant()}, Hash: secretHash}}
 	case 5:
 		return command.TokenDelete{ID: d.token(), Tenant: d.tenant()}
 	case 6, 7:
 		put := command.HostPut{Put: d.put(), Name: d.host(), Tenant: d.tenant(), Spec: d.hostSpec(), Label: d.label()}
 		if d.IntN(3) == 0 {
 			put.Spec = spec(pick(d, "consul://web", "consul://web?tag=a", "consul://web?x=y", "https://203.0.113.1"))
-			return command.HostPutConsul{HostPut: put}
 		}
 		return put
 	case 8:
@@ -185,10 +184,7 @@ func (d generator) topology() command.Body {
 		if m == "" {
 			return command.LeaderTransfer{From: "m1", To: "m2"}
 		}
-		if m == "m3" {
-			return command.MemberRetire{ID: m}
-		}
-		return command.MemberRemove{ID: m}
+		return command.MemberRetire{ID: m}
 	case 2:
 		return command.MemberJoin{Token: d.join(), Member: fleet.Member{ID: d.member()}}
 	case 3:
@@ -215,8 +211,6 @@ func (d generator) topology() command.Body {
 
 func (d generator) identity() command.Body {
 	switch d.IntN(6) {
-	case 0:
-		return command.NodeRenew{ID: d.node(), SPKI: pick(d, "a", "b")}
 	case 1, 2:
 		return command.NodeLock{ID: d.node(), Reason: pick(d, "two machines", "")}
 	case 3, 4:

@@ -8,23 +8,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// applyReleases applies the commands that publish and withdraw releases. It reports whether it handled b.
-func (p *processor) applyReleases(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.ReleasePut:
-		obj, err = p.releasePut(b)
-	case *command.ReleaseWithdraw:
-		obj, err = p.releaseWithdraw(b)
-	case *command.GroupRulesetPut:
-		obj, err = p.groupRulesetPut(b)
-	case *command.NodeReleasesPut:
-		obj, err = p.nodeReleasesPut(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 // releasePut stores a release statement. The signatures are verified by the nodes, which alone have the trusted keys.
 func (p *processor) releasePut(b *command.ReleasePut) (any, error) {
 	r, err := release.ParseStatement(b.Signed)
@@ -115,27 +98,6 @@ func (p *processor) syncGroupRuleset(before fleet.NodeRolloutState, r fleet.Node
 
 func errReleaseNotFound(version string) error {
 	return fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", version)
-}
-
-func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
-	before, ok := p.tx.Group(b.Group)
-	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "node group "+string(b.Group)); err != nil {
-		return nil, err
-	}
-	for _, version := range []string{b.Ruleset.Release, b.Ruleset.Previous} {
-		r, ok := p.tx.Release(fleet.ReleaseRuleset, version)
-		switch {
-		case version == "":
-		case !ok:
-			return nil, errReleaseNotFound(version)
-		case r.Withdrawn != nil:
-			return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was withdrawn: %s", version, r.Withdrawn.Reason)
-		}
-	}
-	g := before
-	g.Ruleset, g.Meta = &b.Ruleset, p.meta(before.Meta)
-	p.tx.PutGroup(g)
-	return g, p.audit(b, "group/"+string(g.Name), "", before, g)
 }
 
 // nodeReleasesPut stores metadata that the proposer has verified. Verifying it here could let members of different

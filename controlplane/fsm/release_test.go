@@ -20,8 +20,6 @@ func (d generator) releases() command.Body {
 		return publishNodeRelease(pick(d, 0, d.Uint64N(100)), version)
 	case 0:
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
-	case 1:
-		return useRuleset(version)
 	}
 	return publishRuleset(version, version+pick(d, "", "other"))
 }
@@ -35,18 +33,28 @@ func publishRuleset(version, content string) command.ReleasePut {
 	return command.ReleasePut{Signed: f.Signed}
 }
 
-// useRuleset returns a command that sets the release of the default group.
-func useRuleset(version string) command.GroupRulesetPut {
-	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: version}}
+// deployRuleset is a step for mustApply that sets the default group's managed rules, as a finished rollout would. It is
+// not a real command.
+type deployRuleset fleet.GroupRuleset
+
+func (deployRuleset) Type() command.Type { return 0 }
+
+func (d deployRuleset) writeTo(s *state.Store) {
+	tx := s.Write()
+	g, _ := tx.Group(fleet.DefaultGroup)
+	g.Ruleset = (*fleet.GroupRuleset)(&d)
+	tx.PutGroup(g)
+	tx.Commit()
 }
+
+func useRuleset(version string) deployRuleset { return deployRuleset{Release: version} }
 
 func TestReleases(t *testing.T) {
 	one, two := publishRuleset("1.0.0", "one"), publishRuleset("1.1.0", "two")
 	withdraw := func(version string) command.ReleaseWithdraw {
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
 	}
-	previous := useRuleset("1.1.0")
-	previous.Ruleset.Previous = "1.0.0"
+	previous := deployRuleset{Release: "1.1.0", Previous: "1.0.0"}
 	both := []command.Body{one, two}
 	wantRuleset := func(want fleet.GroupRuleset) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -63,17 +71,12 @@ func TestReleases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stale := useRuleset("1.0.0")
-	stale.IfRevision = 1 << 40
 	runCases(t, []testCase{
 		{name: "publish", when: one, object: "release/ruleset/1.0.0"},
 		{name: "republish same content", given: []command.Body{one}, when: one, object: "release/ruleset/1.0.0"},
 		{name: "same version with different content", given: []command.Body{one}, when: publishRuleset("1.0.0", "other"), wantErr: fleet.ErrConflict, errContains: "different content"},
 		{name: "binary release", when: command.ReleasePut{Signed: node.Signed}, wantErr: fleet.ErrInvalid, errContains: "cannot be published here"},
 		{name: "withdrawn content under new version", given: []command.Body{one, withdraw("1.0.0")}, when: publishRuleset("1.0.1", "one"), wantErr: fleet.ErrConflict, errContains: "withdrawn as release 1.0.0: test"},
-		{name: "use unknown release", when: useRuleset("1.0.0"), wantErr: fleet.ErrNotFound, errContains: "ruleset list"},
-		{name: "use withdrawn release", given: []command.Body{one, withdraw("1.0.0")}, when: useRuleset("1.0.0"), wantErr: fleet.ErrConflict, errContains: "was withdrawn: test"},
-		{name: "stale group revision", given: both, when: stale, wantErr: fleet.ErrChanged},
 		{name: "group update keeps ruleset", given: append(both, useRuleset("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
 		{name: "withdrawal rolls back to previous release", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
 		{name: "withdrawal rolls back to built-in rules", given: append(both, useRuleset("1.0.0")), when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},

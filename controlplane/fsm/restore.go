@@ -74,16 +74,10 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	return rec, p.audit(b, fmt.Sprintf("cluster/%s", cluster.ID), "", cluster.Cluster, rec)
 }
 
-// restoredTables lists the tables that a restore replaces. Labels, certificates and tenant tokens are merged, and all
-// other tables are preserved.
-var restoredTables = []state.Table{
-	state.Groups, state.Tenants, state.Hosts, state.Claims, state.Rules, state.Orders, state.Challenges, state.Certificates, state.Origins, state.OriginCerts, state.CanaryPolicies, state.TenantRollouts,
-	state.ListEntries, state.Feeds, state.FeedChunks, state.Triggers, state.Integrations, state.KillSwitches,
-}
-
+// mergeSnapshot replaces the desired state with that of a snapshot, and merges groups, certificates, labels and releases.
 func (p *processor) mergeSnapshot(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
-	p.tx.ReplaceTables(from, restoredTables...)
+	p.tx.RestoreDesiredState(from)
 	for _, g := range groups {
 		p.mergeGroup(g)
 	}

@@ -334,11 +334,7 @@ func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
 // A restored candidate would have no rollout to promote it or roll it back.
 func TestClusterRestore_DropsCandidateRuleset(t *testing.T) {
 	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"))
-	tx := w.state.Write()
-	g, _ := tx.Group(fleet.DefaultGroup)
-	g.Ruleset = &fleet.GroupRuleset{Canary: &fleet.RulesetCanary{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
-	tx.PutGroup(g)
-	tx.Commit()
+	w.mustApply(t, deployRuleset{Canary: &fleet.RulesetCanary{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}})
 	file := snapshotFile(w.state)
 	w.mustApply(t, useRuleset("")).mustApply(t, stage("r1", file, 1)...).mustApply(t, restoreOf(t, file, 1))
 	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Canary != nil {

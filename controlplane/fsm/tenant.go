@@ -38,22 +38,6 @@ func (p *processor) tenantDelete(b *command.TenantDelete) error {
 	return p.audit(b, "tenant/"+string(b.ID), b.ID, before, nil)
 }
 
-func (p *processor) tokenPut(b *command.TokenPut) (any, error) {
-	t := b.Token
-	if err := checkToken(t); err != nil {
-		return nil, err
-	}
-	if _, ok := p.tx.Token(t.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "token", "token %s already exists", t.ID)
-	}
-	if _, ok := p.tx.Tenant(t.Tenant); t.Role == fleet.RoleTenant && !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", t.Tenant)
-	}
-	t.Meta = p.meta(fleet.Meta{})
-	p.tx.PutToken(t)
-	return t.Token, p.audit(b, "token/"+string(t.ID), t.Tenant, nil, t.Token)
-}
-
 func checkToken(t fleet.TokenRecord) error {
 	if err := t.Validate(); err != nil {
 		return err

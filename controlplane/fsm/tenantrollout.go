@@ -8,28 +8,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// applyTenantRollouts applies the commands for canary rollouts of tenant changes and for kill switches. It reports
-// whether it handled b.
-func (p *processor) applyTenantRollouts(b command.Body) (obj any, handled bool, err error) {
-	switch b := b.(type) {
-	case *command.CanaryPolicyPut:
-		obj, err = p.canaryPolicyPut(b)
-	case *command.RolloutsAdvance:
-		err = p.rolloutsAdvance(b)
-	case *command.CanaryManifestsAdvance:
-		err = p.canaryManifestsAdvance(b)
-	case *command.TenantQuarantine:
-		obj, err = p.tenantQuarantine(b)
-	case *command.KillSwitchPut:
-		obj, err = p.killSwitchPut(b)
-	case *command.KillSwitchDelete:
-		err = p.killSwitchDelete(b)
-	default:
-		return nil, false, nil
-	}
-	return obj, true, err
-}
-
 func (p *processor) canaryPolicyPut(b *command.CanaryPolicyPut) (any, error) {
 	before, ok := p.tx.CanaryPolicy(b.Group)
 	if ok || b.Create {

@@ -5,16 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/go-memdb"
-
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 const indexExpiry = "end"
-
-func certificatesTable() *memdb.TableSchema {
-	return table(Certificates, field("Host"), fieldIndex(indexTenant, "Tenant"), &memdb.IndexSchema{Name: indexExpiry, Unique: true, Indexer: expiryIndex{}})
-}
 
 // expiryIndex orders certificates by expiry and then by host.
 type expiryIndex struct{}
@@ -61,9 +55,6 @@ func (v *View) CertificatesByExpiry(tenant fleet.TenantID, after time.Time, host
 	return out
 }
 
-// CAs holds the status of every CA that has been contacted.
-const CAs Table = "authorities"
-
 // CA returns the status of the CA with the given directory URL. An unknown CA has the zero status.
 func (v *View) CA(directory string) fleet.CAState {
 	a, _ := get[fleet.CAState](v, CAs, indexID, directory)
@@ -76,9 +67,6 @@ func (v *View) CAs() []fleet.CAState { return list[fleet.CAState](v, CAs, indexI
 
 // PutCA stores the status of a CA.
 func (t *Tx) PutCA(a fleet.CAState) { put(t, CAs, a) }
-
-// Revocations holds pending and completed revocations until the certificates expire.
-const Revocations Table = "revocations"
 
 // Revocation returns a revocation.
 func (v *View) Revocation(id string) (fleet.RevocationRecord, bool) {
@@ -107,13 +95,6 @@ func (t *Tx) DeleteCertificate(h fleet.HostName) {
 	del(t, Certificates, indexID, string(h))
 }
 
-// OriginCerts holds the client certificates that nodes present to origins.
-const OriginCerts Table = "origin_certificates"
-
-func originCertsTable() *memdb.TableSchema {
-	return table(OriginCerts, compound("Host", "Origin"), fieldIndex(indexHost, "Host"), fieldIndex(indexTenant, "Tenant"))
-}
-
 // OriginCert returns the client certificate for an origin of a host.
 func (v *View) OriginCert(h fleet.HostName, origin string) (fleet.OriginCertRecord, bool) {
 	return get[fleet.OriginCertRecord](v, OriginCerts, indexID, string(h), origin)
@@ -136,9 +117,6 @@ func (t *Tx) PutOriginCert(c fleet.OriginCertRecord) { put(t, OriginCerts, c) }
 func (t *Tx) DeleteOriginCert(h fleet.HostName, origin string) {
 	del(t, OriginCerts, indexID, string(h), origin)
 }
-
-// StorageLocks holds the locks of the ACME client's storage, including expired locks that were never released.
-const StorageLocks Table = "storage_locks"
 
 // StorageLock returns a lock. A lock whose lease has expired is free.
 func (v *View) StorageLock(name string) (fleet.StorageLock, bool) {

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hashicorp/go-memdb"
-
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -18,14 +16,6 @@ const (
 	indexDeleting = "deleting"
 	indexRegions  = "regions"
 )
-
-func hostsTable() *memdb.TableSchema {
-	return table(Hosts, field("Name"), fieldIndex(indexTenant, "Tenant"),
-		&memdb.IndexSchema{Name: indexReversed, Unique: true, Indexer: reversedName{}},
-		&memdb.IndexSchema{Name: indexConsul, Unique: true, AllowMissing: true, Indexer: hostFilter(hasService)},
-		&memdb.IndexSchema{Name: indexDeleting, Unique: true, AllowMissing: true, Indexer: hostFilter(isDeleting)},
-		&memdb.IndexSchema{Name: indexRegions, Unique: true, AllowMissing: true, Indexer: hostFilter(hasRegions)})
-}
 
 // reversed reverses the labels of a name, so that its subdomains share a common prefix.
 func reversed(n fleet.HostName) string {
@@ -118,16 +108,7 @@ func (v *View) HostsDeleting() []fleet.Host { return list[fleet.Host](v, Hosts, 
 // HostsInRegions lists the hosts that are restricted to regions, except those being deleted.
 func (v *View) HostsInRegions() []fleet.Host { return list[fleet.Host](v, Hosts, indexRegions) }
 
-// Claims holds waiting claims: hosts that overlap another tenant's row in Hosts. They are keyed by tenant and name,
-// and never reach nodes, the edge zone or a CA.
-const Claims Table = "claims"
-
 const indexBase = "base"
-
-func claimsTable() *memdb.TableSchema {
-	return table(Claims, compound("Tenant", "Name"), fieldIndex(indexTenant, "Tenant"), fieldIndex(indexHost, "Name"),
-		&memdb.IndexSchema{Name: indexBase, Unique: true, Indexer: baseIndex{}})
-}
 
 // baseIndex orders claims by the reversed base of their names. The prefix baseKey(n) selects the claims at or below n,
 // and baseKey(n)+"\x00" those at n.

@@ -4,8 +4,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/hashicorp/go-memdb"
-
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -14,13 +12,6 @@ const (
 	indexCaller = "caller"
 	indexLog    = "log"
 )
-
-func idempotencyTable() *memdb.TableSchema {
-	return table(IdempotencyKeys, compound("Caller", "Key"),
-		&memdb.IndexSchema{Name: indexCaller, Unique: true, Indexer: &memdb.CompoundIndex{Indexes: []memdb.Indexer{field("Caller"), &memdb.UintFieldIndex{Field: "Seq"}}}},
-		&memdb.IndexSchema{Name: indexLog, Unique: true, Indexer: &memdb.UintFieldIndex{Field: "Index"}},
-	)
-}
 
 // Idempotency returns the record of a caller's idempotency key.
 func (v *View) Idempotency(caller, key string) (fleet.IdempotencyRecord, bool) {

@@ -67,9 +67,6 @@ func (v *View) NotEncryptedWith(kek string) Secrets {
 	return s
 }
 
-// Epochs holds the current key epoch of each node group that has been rekeyed.
-const Epochs Table = "epochs"
-
 // Epoch returns the current key epoch of a group. The first epoch is implicit and never stored.
 func (v *View) Epoch(g fleet.GroupName) fleet.GroupEpoch {
 	if e, ok := get[fleet.GroupEpoch](v, Epochs, indexID, string(g)); ok {

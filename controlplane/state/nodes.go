@@ -5,16 +5,10 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/hashicorp/go-memdb"
-
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 const indexAddress = "address"
-
-func nodesTable() *memdb.TableSchema {
-	return table(Nodes, field("ID"), &memdb.IndexSchema{Name: indexAddress, AllowMissing: true, Indexer: addressIndex{}})
-}
 
 // addressIndex indexes nodes by each of their addresses, so that enrollment does not scan all nodes.
 type addressIndex struct{}
@@ -113,9 +107,6 @@ func (t *Tx) PutDNSSet(s fleet.DNSSet) { put(t, DNSSets, s) }
 
 // DeleteDNSSet deletes a record set.
 func (t *Tx) DeleteDNSSet(key string) { del(t, DNSSets, indexID, key) }
-
-// RemovedMembers holds the tombstones of removed members.
-const RemovedMembers Table = "removed_members"
 
 // RemovedMember returns the tombstone of a removed member.
 func (v *View) RemovedMember(id fleet.MemberID, join fleet.TokenID) (fleet.RemovedMember, bool) {

@@ -85,9 +85,13 @@ func Load(r io.Reader) (*Store, error) {
 	return s, s.Restore(r)
 }
 
-// ReplaceTables replaces the given tables with their content in from.
-func (t *Tx) ReplaceTables(from *View, tables ...Table) {
-	for _, table := range tables {
+// RestoreDesiredState replaces the tables that hold desired state with their content in from.
+func (t *Tx) RestoreDesiredState(from *View) {
+	for _, d := range descriptors {
+		if d.lifecycle&restored == 0 {
+			continue
+		}
+		table := d.name
 		t.clear(table)
 		it, err := from.txn.Get(string(table), indexID)
 		if err != nil {

@@ -5,9 +5,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// Releases holds the published managed rules releases. Their content is stored in files.
-const Releases Table = "releases"
-
 // Release returns a release.
 func (v *View) Release(k fleet.ReleaseKind, version string) (fleet.ReleaseRecord, bool) {
 	return get[fleet.ReleaseRecord](v, Releases, indexID, string(k), version)
@@ -62,10 +59,6 @@ func (v *View) signedRuleset(version string) *fleet.SignedRelease {
 // PutRelease stores a release.
 func (t *Tx) PutRelease(r fleet.ReleaseRecord) { put(t, Releases, r) }
 
-// NodeReleases holds the published TUF metadata of binary releases in a single row. The binaries are stored on the
-// members' disks.
-const NodeReleases Table = "node_releases"
-
 // NodeReleases returns the published metadata. It reports false if nothing has been published.
 func (v *View) NodeReleases() (release.Published, bool) {
 	return get[release.Published](v, NodeReleases, indexID, release.PublishedID)
@@ -73,9 +66,6 @@ func (v *View) NodeReleases() (release.Published, bool) {
 
 // PutNodeReleases stores the published metadata.
 func (t *Tx) PutNodeReleases(p release.Published) { put(t, NodeReleases, p) }
-
-// ReleaseFindings holds the known vulnerabilities of binary releases.
-const ReleaseFindings Table = "release_findings"
 
 // ReleaseFinding returns a finding.
 func (v *View) ReleaseFinding(id string) (fleet.ReleaseFinding, bool) {

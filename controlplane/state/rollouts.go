@@ -6,15 +6,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const (
-	// CanaryPolicies holds each node group's canary policy for tenant changes.
-	CanaryPolicies Table = "canary_policies"
-	// TenantRollouts holds a row for each tenant whose changes have not reached all nodes.
-	TenantRollouts Table = "tenant_rollouts"
-	// KillSwitches holds the active kill switches.
-	KillSwitches Table = "kill_switches"
-)
-
 // CanaryPolicy returns the canary policy of a node group.
 func (v *View) CanaryPolicy(g fleet.GroupName) (fleet.CanaryPolicy, bool) {
 	return get[fleet.CanaryPolicy](v, CanaryPolicies, indexID, string(g))
@@ -88,17 +79,6 @@ func (t *Tx) PutKillSwitch(k fleet.KillSwitch) { put(t, KillSwitches, k) }
 // DeleteKillSwitch deletes a kill switch.
 func (t *Tx) DeleteKillSwitch(id string) { del(t, KillSwitches, indexID, id) }
 
-const (
-	// NodeRollouts holds active and queued rollouts and the most recent finished ones.
-	NodeRollouts Table = "node_rollouts"
-	// Assignments holds the current release assignment of each node.
-	Assignments Table = "assignments"
-	// Updates holds the rollout policy and stable releases of each node group.
-	Updates Table = "updates"
-	// Freezes holds rollout freezes.
-	Freezes Table = "freezes"
-)
-
 // NodeRollout returns a rollout.
 func (v *View) NodeRollout(id fleet.RolloutID) (fleet.NodeRollout, bool) {
 	return get[fleet.NodeRollout](v, NodeRollouts, indexID, string(id))
@@ -167,9 +147,6 @@ func (t *Tx) PutFreeze(f fleet.Freeze) { put(t, Freezes, f) }
 
 // DeleteFreeze deletes a freeze.
 func (t *Tx) DeleteFreeze(id string) { del(t, Freezes, indexID, id) }
-
-// Incidents holds incidents and their history.
-const Incidents Table = "incidents"
 
 // Incident returns an incident.
 func (v *View) Incident(id string) (fleet.Incident, bool) {

@@ -12,13 +12,12 @@ import (
 	"io"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // snapshotFormat is the version of the snapshot format. A snapshot consists of JSON lines: a header, one line per
-// object in table and ID order, and a trailer with the row count and the SHA-256 of all preceding lines.
+// object in table and ID order, and a trailer with the row count and the SHA-256 of all preceding lines. An empty table
+// has no lines, so older members can read a snapshot until a newer command writes to a new table.
 const snapshotFormat = 1
 
 type line struct {
@@ -29,55 +28,6 @@ type line struct {
 	SHA256 string          `json:"sha256,omitempty"`
 }
 
-// codec decodes the rows of one table.
-type codec struct {
-	table  Table
-	decode func(t *Tx, d *decoder, row []byte) error
-}
-
-func codecFor[T any](table Table) codec {
-	return codec{table, func(t *Tx, d *decoder, row []byte) error {
-		var v T
-		if err := d.decode(row, &v); err != nil {
-			return err
-		}
-		// Avoid put, which panics. A row without an ID means that the snapshot is corrupt.
-		return t.txn.Insert(string(table), &v)
-	}}
-}
-
-// codecs lists all tables in snapshot order.
-var codecs = []codec{
-	codecFor[applied](Applied), codecFor[fleet.ClusterRecord](Clusters), codecFor[fleet.Member](Members), codecFor[fleet.Group](Groups),
-	codecFor[fleet.Tenant](Tenants), codecFor[fleet.TokenRecord](Tokens), codecFor[fleet.Host](Hosts), codecFor[fleet.Label](Labels),
-	codecFor[fleet.Rule](Rules), codecFor[fleet.JoinTokenRecord](JoinTokens), codecFor[fleet.Node](Nodes), codecFor[fleet.GroupManifest](Manifests),
-	codecFor[fleet.Challenge](Challenges), codecFor[fleet.OrderRecord](Orders), codecFor[fleet.CertificateRecord](Certificates),
-	codecFor[fleet.Entry](Entries), codecFor[fleet.AuditEntry](Audit), codecFor[fleet.IdempotencyRecord](IdempotencyKeys),
-	codecFor[fleet.HostOrigins](Origins),
-	codecFor[fleet.AuditSegment](AuditSegments), codecFor[fleet.AuditCheckpoint](AuditCheckpoints),
-	codecFor[fleet.User](Users), codecFor[fleet.CustomRole](Roles), codecFor[fleet.AccessPolicy](Access), codecFor[fleet.Approval](Approvals),
-	codecFor[fleet.IncarnationRecord](Incarnations), codecFor[StagedPart](Staged), codecFor[fleet.Drill](Drills),
-	codecFor[fleet.RemovedMember](RemovedMembers), codecFor[fleet.GroupEpoch](Epochs), codecFor[fleet.StorageLock](StorageLocks),
-	codecFor[fleet.Region](Regions), codecFor[fleet.DNSSet](DNSSets),
-	codecFor[fleet.CAState](CAs), codecFor[fleet.RevocationRecord](Revocations),
-	codecFor[fleet.OriginCertRecord](OriginCerts),
-	codecFor[fleet.CanaryPolicy](CanaryPolicies), codecFor[fleet.TenantRollout](TenantRollouts),
-	codecFor[fleet.ListEntry](ListEntries), codecFor[fleet.Feed](Feeds), codecFor[fleet.FeedChunk](FeedChunks), codecFor[fleet.Trigger](Triggers),
-	codecFor[fleet.ReleaseRecord](Releases),
-	codecFor[fleet.IntegrationRecord](Integrations), codecFor[fleet.IntegrationProgress](IntegrationProgress), codecFor[fleet.KillSwitch](KillSwitches),
-	codecFor[release.Published](NodeReleases),
-	codecFor[fleet.NodeRollout](NodeRollouts), codecFor[fleet.Assignment](Assignments), codecFor[fleet.GroupUpdates](Updates), codecFor[fleet.Freeze](Freezes), codecFor[fleet.ReleaseFinding](ReleaseFindings),
-	codecFor[fleet.Incident](Incidents), codecFor[fleet.Host](Claims),
-}
-
-// tablesSince maps each table that is newer than the first format to the format that introduced it. Only newer commands
-// write to such tables, so all members can read each other's snapshots.
-var tablesSince = map[Table]int{
-	IdempotencyKeys: 2, Origins: 2, Epochs: 2, StorageLocks: 2, Regions: 2, DNSSets: 2, CAs: 2, OriginCerts: 2, Revocations: 2, CanaryPolicies: 2, TenantRollouts: 2,
-	ListEntries: 2, Feeds: 2, FeedChunks: 2, Triggers: 2, Releases: 2, Integrations: 2, IntegrationProgress: 2, KillSwitches: 2, NodeReleases: 2,
-	NodeRollouts: 2, Assignments: 2, Updates: 2, Freezes: 2, ReleaseFindings: 2, Incidents: 2, Claims: 2,
-}
-
 // WriteTo writes a snapshot of the view.
 func (v *View) WriteTo(w io.Writer) (int64, error) {
 	out := &snapshotWriter{w: bufio.NewWriterSize(w, 1<<16), sum: sha256.New()}
@@ -86,13 +36,13 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 		return out.n, err
 	}
 	count := 0
-	for _, c := range codecs {
-		it, err := v.txn.Get(string(c.table), indexID)
+	for _, d := range descriptors {
+		it, err := v.txn.Get(string(d.name), indexID)
 		if err != nil {
-			return out.n, fmt.Errorf("write snapshot: table %s: %w", c.table, err)
+			return out.n, fmt.Errorf("write snapshot: table %s: %w", d.name, err)
 		}
 		for raw := it.Next(); raw != nil; raw = it.Next() {
-			if err := out.writeRow(c.table, raw); err != nil {
+			if err := out.writeRow(d.name, raw); err != nil {
 				return out.n, err
 			}
 			count++
@@ -206,17 +156,26 @@ func readSnapshot(tx *Tx, r *bufio.Reader) error {
 			}
 			return nil
 		case l.Table != "":
-			i := slices.IndexFunc(codecs, func(c codec) bool { return c.table == l.Table })
-			if i < 0 || tablesSince[l.Table] > command.Format {
+			i := slices.IndexFunc(descriptors, func(d descriptor) bool { return d.name == l.Table })
+			if i < 0 {
 				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot line %d has the unknown table %q; this member is older than the cluster: upgrade it", n, l.Table)
 			}
-			if err := codecs[i].decode(tx, d, l.Row); err != nil {
+			if err := loadRow(tx, descriptors[i], d, l.Row); err != nil {
 				return fmt.Errorf("%w: snapshot line %d: %w", fleet.ErrCorrupt, n, err)
 			}
 			count++
 		}
 		sum.Write(raw)
 	}
+}
+
+// loadRow decodes a row and inserts it. Unlike put, it does not panic: a row without an ID is a corrupt snapshot.
+func loadRow(tx *Tx, table descriptor, d *decoder, raw []byte) error {
+	row := table.newRow()
+	if err := d.decode(raw, row); err != nil {
+		return err
+	}
+	return tx.txn.Insert(string(table.name), row)
 }
 
 // readLine returns the next line, including the newline. The result is valid until the next call. Lines that exceed the

@@ -82,138 +82,6 @@ func (s *Store) Watch(tables ...Table) memdb.WatchSet {
 	return ws
 }
 
-// Table is the name of a table.
-type Table string
-
-// Core tables.
-const (
-	Applied         Table = "applied"
-	Clusters        Table = "cluster"
-	Members         Table = "members"
-	Groups          Table = "groups"
-	Tenants         Table = "tenants"
-	Tokens          Table = "tokens"
-	Hosts           Table = "hosts"
-	Labels          Table = "labels"
-	Rules           Table = "rules"
-	JoinTokens      Table = "join_tokens"
-	Nodes           Table = "nodes"
-	Manifests       Table = "manifests"
-	Challenges      Table = "challenges"
-	Orders          Table = "orders"
-	Certificates    Table = "certificates"
-	Entries         Table = "entries"
-	Users           Table = "users"
-	Roles           Table = "roles"
-	Access          Table = "access"
-	Approvals       Table = "approvals"
-	Audit           Table = "audit"
-	IdempotencyKeys Table = "idempotency_keys"
-	Origins         Table = "origins"
-	// AuditSegments holds the metadata of archived segments, and AuditCheckpoints the checkpoints signed after the last
-	// segment.
-	AuditSegments    Table = "audit_segments"
-	AuditCheckpoints Table = "audit_checkpoints"
-	Incarnations     Table = "incarnations"
-	Staged           Table = "staged"
-	Drills           Table = "drills"
-	Regions          Table = "regions"
-	DNSSets          Table = "dns_sets"
-)
-
-const (
-	indexID     = "id"
-	indexTenant = "tenant"
-	indexHost   = "host"
-)
-
-func table(t Table, id memdb.Indexer, more ...*memdb.IndexSchema) *memdb.TableSchema {
-	s := &memdb.TableSchema{Name: string(t), Indexes: map[string]*memdb.IndexSchema{
-		indexID: {Name: indexID, Unique: true, Indexer: id},
-	}}
-	for _, m := range more {
-		s.Indexes[m.Name] = m
-	}
-	return s
-}
-
-func field(name string) memdb.Indexer { return &memdb.StringFieldIndex{Field: name} }
-
-func fieldIndex(index, name string) *memdb.IndexSchema {
-	return &memdb.IndexSchema{Name: index, Indexer: field(name), AllowMissing: true}
-}
-
-func compound(names ...string) memdb.Indexer {
-	c := &memdb.CompoundIndex{}
-	for _, n := range names {
-		c.Indexes = append(c.Indexes, field(n))
-	}
-	return c
-}
-
-func schema() *memdb.DBSchema {
-	s := &memdb.DBSchema{Tables: map[string]*memdb.TableSchema{}}
-	for _, t := range []*memdb.TableSchema{
-		table(Applied, field("ID")),
-		table(Clusters, field("ID")),
-		table(Members, field("ID")),
-		table(Groups, field("Name")),
-		table(Tenants, field("ID")),
-		table(Tokens, field("ID"), fieldIndex(indexTenant, "Tenant")),
-		hostsTable(),
-		claimsTable(),
-		table(Labels, field("Label")),
-		table(Rules, field("ID"), fieldIndex(indexTenant, "Tenant")),
-		table(JoinTokens, field("ID")),
-		nodesTable(),
-		table(Manifests, compound("Group", "Kind")),
-		table(Challenges, compound("Host", "Type", "Token")),
-		table(Orders, field("ID"), fieldIndex(indexHost, "Host")),
-		certificatesTable(),
-		table(Entries, field("Key")),
-		table(Users, field("ID"), fieldIndex(indexTenant, "Tenant")),
-		table(Roles, field("Key"), fieldIndex(indexTenant, "Tenant")),
-		table(Access, field("ID")),
-		table(Approvals, field("ID")),
-		idempotencyTable(),
-		table(Origins, field("Host")),
-		table(Audit, &memdb.UintFieldIndex{Field: "Seq"}, auditTenantIndex),
-		table(AuditSegments, &memdb.UintFieldIndex{Field: "From"}),
-		table(AuditCheckpoints, &memdb.UintFieldIndex{Field: "Seq"}),
-		table(Incarnations, &memdb.UintFieldIndex{Field: "Number"}),
-		table(Staged, &memdb.UintFieldIndex{Field: "Seq"}),
-		table(Drills, field("ID")),
-		table(RemovedMembers, field("Key")),
-		table(Epochs, field("Group")),
-		table(StorageLocks, field("Name")),
-		table(Regions, field("Name")),
-		table(DNSSets, field("Key")),
-		table(CAs, field("Directory")),
-		originCertsTable(),
-		table(Releases, compound("Kind", "Version")),
-		table(Revocations, field("ID"), fieldIndex(indexHost, "Host")),
-		table(CanaryPolicies, field("Group")),
-		table(TenantRollouts, field("Tenant")),
-		table(ListEntries, compound("Tenant", "Target"), fieldIndex(indexTenant, "Tenant")),
-		table(Feeds, compound("Tenant", "Name"), fieldIndex(indexTenant, "Tenant")),
-		table(FeedChunks, compound("Tenant", "Feed", "Digest"), fieldIndex(indexTenant, "Tenant")),
-		table(Triggers, field("ID"), fieldIndex(indexTenant, "Tenant")),
-		table(Integrations, compound("Tenant", "ID"), fieldIndex(indexTenant, "Tenant")),
-		table(IntegrationProgress, compound("Tenant", "ID"), fieldIndex(indexTenant, "Tenant")),
-		table(KillSwitches, field("ID")),
-		table(NodeReleases, field("ID")),
-		table(NodeRollouts, field("ID")),
-		table(Assignments, field("Node")),
-		table(Updates, field("Group")),
-		table(Freezes, field("ID")),
-		table(ReleaseFindings, field("ID")),
-		table(Incidents, field("ID")),
-	} {
-		s.Tables[t.Name] = t
-	}
-	return s
-}
-
 // Tx is a write transaction that covers one or more log entries. Reads through it see its uncommitted writes.
 type Tx struct {
 	View
@@ -320,19 +188,15 @@ func (t *Tx) PutEntry(e fleet.Entry) { put(t, Entries, e) }
 // DeleteMember removes a member.
 func (t *Tx) DeleteMember(id fleet.MemberID) { del(t, Members, indexID, string(id)) }
 
-// DeleteTenant deletes a tenant and its tokens, rules, users, roles, IP lists, triggers and integrations.
+// DeleteTenant deletes a tenant, its rollout and its rows in all tenant-owned tables, and removes it from incidents.
 func (t *Tx) DeleteTenant(id fleet.TenantID) {
 	del(t, Tenants, indexID, string(id))
-	del(t, Tokens, indexTenant, string(id))
-	del(t, Rules, indexTenant, string(id))
-	del(t, Users, indexTenant, string(id))
-	del(t, Roles, indexTenant, string(id))
 	t.DeleteTenantRollout(id)
-	for _, lists := range []Table{ListEntries, Feeds, FeedChunks, Triggers} {
-		del(t, lists, indexTenant, string(id))
+	for _, d := range descriptors {
+		if d.lifecycle&tenantOwned != 0 {
+			del(t, d.name, indexTenant, string(id))
+		}
 	}
-	del(t, Integrations, indexTenant, string(id))
-	del(t, IntegrationProgress, indexTenant, string(id))
 	t.removeFromIncidents(id)
 }
 

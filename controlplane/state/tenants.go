@@ -4,14 +4,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Tables of IP lists and triggers. FeedChunks holds the content of feeds.
-const (
-	ListEntries Table = "ip_list_entries"
-	Feeds       Table = "ip_feeds"
-	FeedChunks  Table = "ip_feed_chunks"
-	Triggers    Table = "triggers"
-)
-
 // ListEntry returns a tenant's IP list entry for a target.
 func (v *View) ListEntry(t fleet.TenantID, target string) (fleet.ListEntry, bool) {
 	return get[fleet.ListEntry](v, ListEntries, indexID, string(t), target)
@@ -97,12 +89,6 @@ func (t *Tx) PutTrigger(v fleet.Trigger) { put(t, Triggers, v) }
 
 // DeleteTrigger removes a trigger.
 func (t *Tx) DeleteTrigger(id fleet.TriggerID) { del(t, Triggers, indexID, string(id)) }
-
-// Integrations holds the configuration of integrations, and IntegrationProgress their delivery progress.
-const (
-	Integrations        Table = "integrations"
-	IntegrationProgress Table = "integration_progress"
-)
 
 // Integration returns a tenant's integration.
 func (v *View) Integration(t fleet.TenantID, id fleet.IntegrationID) (fleet.IntegrationRecord, bool) {

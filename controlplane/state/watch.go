@@ -17,8 +17,8 @@ type changes struct {
 
 func newChanges() *changes {
 	c := &changes{tables: map[Table]*atomic.Uint64{}}
-	for name := range schema().Tables {
-		c.tables[Table(name)] = &atomic.Uint64{}
+	for _, d := range descriptors {
+		c.tables[d.name] = &atomic.Uint64{}
 	}
 	return c
 }

@@ -281,20 +281,23 @@ func (e *edge) run(token string) result {
 	return run(e.t, "edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())
 }
 
-// A node of the previous build runs next to a current node. It is not sent settings that it does not support, and keeps
-// the tenant's previous rules.
-func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
+// The control plane and node n2 run the simulated next release, in which virtual patches require bundle format 2. Node
+// n1 rejects such a bundle and keeps the tenant's previous rules.
+func TestNode_OlderBuildKeepsSupportedRules(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a second version of the binaries")
 	}
 	t.Parallel()
-	buildPrevious(t, "edgenode/cmd/edgenode")
+	buildFuture(t, "controlplane/cmd/controlplane", "edgenode/cmd/edgenode")
 	c := newCluster(t)
+	c.stop()
+	c.build = future
+	c.start()
 	var e *edge
 	for _, id := range []string{"n1", "n2"} {
 		e = newEdge(t, id, c.member)
-		if id == "n1" {
-			e.configure("worker: " + filepath.Join(binaries, "previous/edgenode"))
+		if id == "n2" {
+			e.configure("worker: " + filepath.Join(binaries, "future/edgenode"))
 		}
 		e.start(c.must("node", "join-token"))
 	}
@@ -312,7 +315,7 @@ func TestNode_PreviousBuildKeepsSupportedRules(t *testing.T) {
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
 		t.Errorf("node show output: %s", r.stdout)
 	}
-	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "failed to load the ruleset of tenant red") {
+	if r := run(t, "edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "failed to load the ruleset of tenant red") {
 		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")

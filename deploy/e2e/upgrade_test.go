@@ -2,9 +2,7 @@ package e2e_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,21 +13,22 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// previous is the member binary that supports only the older formats.
-const previous = "previous/controlplane"
+// future is the member binary of the simulated next release, in which node_unlock requires log format 2.
+const future = "future/controlplane"
 
-// buildPrevious builds a binary with the tag that emulates the previous version.
-func buildPrevious(t *testing.T, program string) {
+// buildFuture builds binaries with the tag that simulates the next release.
+func buildFuture(t *testing.T, packages ...string) {
 	t.Helper()
-	if err := compile(t.Context(), filepath.Join(binaries, "previous"), "-tags", "previous", "../../"+program); err != nil {
-		t.Fatal(err)
+	for _, p := range packages {
+		if err := compile(t.Context(), filepath.Join(binaries, "future"), "-tags", "future", "../../"+p); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
-// upgradeCluster is a cluster of three members that all start on the previous build.
+// upgradeCluster is a cluster of three members that all start on the current build.
 type upgradeCluster struct {
 	t       *testing.T
 	members []*member
@@ -40,7 +39,6 @@ func newUpgradeCluster(t *testing.T) *upgradeCluster {
 	u := &upgradeCluster{t: t}
 	for _, id := range []string{"m1", "m2", "m3"} {
 		m := newMember(t, id)
-		m.build = previous
 		u.members = append(u.members, m)
 		if id == "m1" {
 			m.configure("raft_timeout: 500ms")
@@ -101,7 +99,7 @@ func (u *upgradeCluster) status(m *member, query ...string) apiv1.ClusterStatus 
 	return s
 }
 
-// voters returns the number of voters, or 0 if any member reports no leader.
+// voters returns the number of voters, or 0 if the members disagree or one reports no leader.
 func (u *upgradeCluster) voters() int {
 	n := 0
 	for i, m := range u.members {
@@ -111,18 +109,19 @@ func (u *upgradeCluster) voters() int {
 				seen++
 			}
 		}
-		if n = seen; i > 0 && n != seen || seen == 0 {
+		if seen == 0 || i > 0 && seen != n {
 			return 0
 		}
+		n = seen
 	}
 	return n
 }
 
-// upgrade restarts one member with the current build.
+// upgrade restarts one member with the future build.
 func (u *upgradeCluster) upgrade(m *member) {
 	u.t.Helper()
 	m.stop()
-	m.build = ""
+	m.build = future
 	m.launch()
 	u.await("member "+m.id+" reports the new format and votes", func() bool {
 		if u.voters() != len(u.members) {
@@ -169,26 +168,15 @@ func (u *upgradeCluster) startLoad() (stop func() []fleet.TenantID) {
 	}
 }
 
-// createTwice sends the same request twice with one idempotency key and returns the second result.
-func (u *upgradeCluster) createTwice(id fleet.TenantID) error {
-	u.t.Helper()
-	var err error
-	for range 2 {
-		_, err = u.client().Raw(u.t.Context(), http.MethodPost, "/v1/tenants", nil, apiv1.TenantCreate{ID: id}, client.Key("key-of-"+string(id)))
-	}
-	return err
-}
-
 func TestControlPlane_RollingUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three members twice")
 	}
 	t.Parallel()
-	buildPrevious(t, "controlplane/cmd/controlplane")
+	buildFuture(t, "controlplane/cmd/controlplane")
 	u := newUpgradeCluster(t)
 	m1, m2, m3 := u.members[0], u.members[1], u.members[2]
-	n, err := cluster{member: m1}.enroll(m1.must("node", "join-token"), "n1", time.Now())
-	if err != nil {
+	if _, err := (cluster{member: m1}).enroll(m1.must("node", "join-token"), "n1", time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	stop := u.startLoad()
@@ -202,12 +190,8 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "upgrade blocked by older members: m1,m3") {
 		t.Errorf("cluster status output: %s", r.stdout)
 	}
-	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock needs log format 2", "the members m1, m3 understand 1", "upgrade them")
-	if err := u.createTwice("held"); !errors.Is(err, fleet.ErrConflict) {
-		t.Errorf("repeated request before all members support idempotency keys: got %v, want ErrConflict", err)
-	}
-	u.renew(n, "node_renew")
-	u.restoreWithPrevious("", fleet.ExitOK)
+	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock requires log format 2", "members m1, m3 do not support")
+	u.restoreWithCurrent()
 
 	// An old member is killed and must catch up with entries written by the new leader.
 	if err := m3.cmd.Process.Kill(); err != nil {
@@ -223,70 +207,28 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m).Format != 2 })
 	})
 	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node n1 is not locked")
-	if err := u.createTwice("open"); err != nil {
-		t.Errorf("repeated request was not replayed: %v", err)
-	}
-	u.renew(n, "node_rotate")
 	u.checkConsistent(stop())
-	u.restoreWithPrevious("this member is older than the cluster: upgrade it", fleet.ExitFailure)
 
 	// A downgrade must fail with a clear error.
 	m3.stop()
-	m3.build = previous
+	m3.build = ""
 	r := m3.controlplane("run")
 	if r.code == fleet.ExitOK || !strings.Contains(r.stderr, "this member is older than the cluster: upgrade it") {
-		t.Errorf("previous build on a new log: %d %s", r.code, r.stderr)
+		t.Errorf("current build on a newer log: %d %s", r.code, r.stderr)
 	}
 }
 
-// renew renews a node's certificate and checks that the audit log records the given operation.
-func (u *upgradeCluster) renew(n *node, operation string) {
-	u.t.Helper()
-	key, err := mtls.NewKey()
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	csr, err := mtls.CSR(key)
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	request, err := mtls.SignRenewal(n.source.Certificate(), n.Cluster, n.Node, csr, time.Now())
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	resp, err := client.Post[fleet.EnrollResponse](u.t.Context(), u.client(), "/v1/edge/renew", request)
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	keyPEM, err := mtls.EncodeKey(key)
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	dir := u.t.TempDir()
-	cert, keyFile := filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")
-	if err := mtls.WriteIdentity(cert, keyFile, []byte(resp.Certificate), keyPEM); err != nil {
-		u.t.Fatal(err)
-	}
-	if n.source, err = mtls.OpenSource(cert, keyFile); err != nil {
-		u.t.Fatal(err)
-	}
-	if r := u.members[0].fleetctl("audit", "list", "--object", "node/"+string(n.Node)); !strings.Contains(r.stdout, operation) {
-		u.t.Errorf("no %s in the audit log: %s", operation, r.stdout)
-	}
-}
-
-// restoreWithPrevious takes a snapshot from an upgraded leader and checks the result of restoring it with the previous
-// build.
-func (u *upgradeCluster) restoreWithPrevious(wantErr string, code int) {
+// restoreWithCurrent checks that the current build can restore a snapshot that an upgraded leader has taken.
+func (u *upgradeCluster) restoreWithCurrent() {
 	u.t.Helper()
 	first, file := u.members[0], filepath.Join(u.t.TempDir(), "edgefleet.snapshot")
 	first.must("cluster", "snapshot", "save", file)
 	other := newMember(u.t, "m1")
-	other.build, other.kek = previous, first.kek
+	other.kek = first.kek
 	other.configure()
 	r := other.controlplane("init", "--from-snapshot", file, "--recovery-key", first.path("recovery.key"), "--yes")
-	if r.code != code || !strings.Contains(r.stderr, wantErr) {
-		u.t.Errorf("restore with the previous build: %d %s", r.code, r.stderr)
+	if r.code != fleet.ExitOK {
+		u.t.Errorf("restore with the current build: %d %s", r.code, r.stderr)
 	}
 }
 

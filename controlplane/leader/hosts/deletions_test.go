@@ -72,7 +72,7 @@ func (c *deletionCluster) must(bs ...command.Body) {
 var createOnly = command.Put{Create: true}
 
 func claimShop(tenant fleet.TenantID, label string) command.HostPut {
-	return command.HostPut{Put: createOnly, Name: shopHost, Tenant: tenant, Label: label, Exclusive: true, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
+	return command.HostPut{Put: createOnly, Name: shopHost, Tenant: tenant, Label: label, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
 }
 
 // newDeletionCluster returns a cluster with two tenants, two nodes and a host with a certificate.

@@ -70,11 +70,10 @@ func (l *Loop) step(ctx context.Context) error {
 	canaries := canariesOf(v)
 	var all command.ManifestsAdvance
 	var canaryOnly command.CanaryManifestsAdvance
-	format, _ := command.Common(v.Members())
 	for _, g := range v.Groups() {
 		for _, kind := range fleet.ManifestKinds {
 			root, canaryRoot := l.Library.Roots(g.Name, kind)
-			if root == "" || command.SinceHead(kind) > format { // a new kind waits until all members are upgraded
+			if root == "" {
 				continue
 			}
 			canary := canaries[g.Name]

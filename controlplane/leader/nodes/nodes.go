@@ -172,16 +172,12 @@ func (l *Loop) drain() {
 func (l *Loop) changedReports(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 	v, now := l.o.State.Read(), l.o.Now()
 	var cmd command.NodesReport
-	format, _ := command.Common(v.Members())
 	for _, id := range slices.Sorted(maps.Keys(latest)) {
 		n, ok := v.Node(id)
 		if !ok || !n.Identity.RevokedAt.IsZero() {
 			continue
 		}
 		r := latest[id].MergeKnown(n.Observed.Boot, n.Observed.Manifests)
-		if format < command.FormatRefused {
-			r.Rejected, r.Supervisor, r.Format = nil, nil, 0 // recorded once all members are upgraded
-		}
 		if next := observe(n.Observed, r, now); observedChanged(n.Observed, next) {
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: id, Observed: next})
 		}
@@ -191,9 +187,6 @@ func (l *Loop) changedReports(latest map[fleet.NodeID]fleet.Report) command.Node
 
 // omitKnownManifests removes the manifest reports that are already in the state from cmd.
 func omitKnownManifests(v *state.View, cmd command.NodesReport) command.NodesReport {
-	if format, _ := command.Common(v.Members()); format < command.FormatRefused {
-		return cmd
-	}
 	for i := range cmd.Reports {
 		r := &cmd.Reports[i]
 		n, _ := v.Node(r.ID)
@@ -211,7 +204,6 @@ func omitKnownManifests(v *state.View, cmd command.NodesReport) command.NodesRep
 // timedOut returns reports that mark as down the nodes without a heartbeat for ReapAfter.
 func (l *Loop) timedOut(started time.Time, lastSeen map[fleet.NodeID]time.Time) (down []command.NodeReport) {
 	v, now := l.o.State.Read(), l.o.Now()
-	format, _ := command.Common(v.Members())
 	for n := range v.EachNode() {
 		last, reported := lastSeen[n.ID]
 		if !reported {
@@ -222,9 +214,6 @@ func (l *Loop) timedOut(started time.Time, lastSeen map[fleet.NodeID]time.Time) 
 		}
 		next := n.Observed
 		next.State, next.Since = fleet.NodeDown, now
-		if format < command.FormatRefused {
-			next.Rejected, next.Supervisor, next.Format = nil, nil, 0
-		}
 		down = append(down, command.NodeReport{ID: n.ID, Observed: next})
 	}
 	return down

@@ -418,25 +418,17 @@ func TestLoop_ProposalError(t *testing.T) {
 func TestLoop_RejectedBundles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		member := func(format int) {
-			tx := c.state.Write()
-			tx.PutMember(fleet.Member{ID: "m1", Format: format})
-			tx.Commit()
-		}
 		l, stop := c.lead()
-		for _, format := range []int{1, 2} {
-			member(format)
-			r := report("n0")
-			r.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", RequiredFormat: 3}}
-			r.Format = 2
-			l.Report(r)
-			time.Sleep(time.Second)
-			if got := len(c.node("n0").Rejected); c.node("n0").State != fleet.NodeUp || got != format-1 {
-				t.Errorf("format %d: state has %d rejected bundles", format, got)
-			}
-			if got := c.node("n0").Format; got != (format-1)*2 {
-				t.Errorf("format %d: node format = %d", format, got)
-			}
+		r := report("n0")
+		r.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", RequiredFormat: 2}}
+		r.Format = 1
+		l.Report(r)
+		time.Sleep(time.Second)
+		if n := c.node("n0"); n.State != fleet.NodeUp || len(n.Rejected) != 1 {
+			t.Errorf("node is %s with %d rejected bundles, want up with 1", n.State, len(n.Rejected))
+		}
+		if got := c.node("n0").Format; got != 1 {
+			t.Errorf("node format = %d, want 1", got)
 		}
 		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got, "too new: upgrade the node to release dev or later") {
 			t.Errorf("reason %q does not name the required release", got)

@@ -203,8 +203,7 @@ func requiredFormats(v *state.View, g fleet.GroupName, changes []fleet.TenantRol
 	return formats
 }
 
-// createDefaultPolicy gives a group the default canary policy. The group has no policy while any member is too old to
-// support the command.
+// createDefaultPolicy gives a group the default canary policy. A conflict means that it already has a policy.
 func (l *CanaryLoop) createDefaultPolicy(ctx context.Context, g fleet.GroupName) error {
 	p := command.CanaryPolicyPut{Put: command.Put{Create: true}, Group: g, BakeSeconds: int(fleet.DefaultBake.Seconds())}
 	_, err := l.o.Proposer.Propose(ctx, leader.Header("canary", l.o.Now()), p)

@@ -241,6 +241,9 @@ func TestCanary_StopsLockout(t *testing.T) {
 }
 
 func TestCanary_WaitsForBundleFormat(t *testing.T) {
+	if fleet.BundleFormat == 1 {
+		t.Skip("requires a second bundle format: run with -tags future")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c := newCanaryCluster(t)
 		stop := c.run()

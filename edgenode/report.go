@@ -1,14 +1,14 @@
 package edgenode
 
 import (
-	"bytes"
 	"context"
 	"os"
 	"runtime"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -63,11 +63,9 @@ func (w *worker) healthMetrics() *fleet.HealthMetrics {
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &rusage) == nil {
 		v.CPU = (time.Duration(rusage.Utime.Nano()) + time.Duration(rusage.Stime.Nano())).Seconds()
 	}
-	// The first two fields are the total and resident size, in pages.
-	if b, err := os.ReadFile("/proc/self/statm"); err == nil {
-		if f := bytes.Fields(b); len(f) > 1 {
-			pages, _ := strconv.ParseUint(string(f[1]), 10, 64)
-			v.Memory = pages * uint64(os.Getpagesize())
+	if self, err := procfs.Self(); err == nil {
+		if statm, err := self.Statm(); err == nil {
+			v.Memory = statm.Resident * uint64(os.Getpagesize())
 		}
 	}
 	v.Goroutines = runtime.NumGoroutine()

@@ -1,12 +1,11 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,9 +14,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // listen returns the sockets that workers inherit, binding those that systemd did not pass in. If an orphaned worker is
@@ -79,10 +81,8 @@ func bind(ctx context.Context, field, address string, isWorker func(binary strin
 			wait = unknown <= maxUnknownHolderRetries
 		}
 		if wait {
-			select {
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, 100*time.Millisecond) {
 				return nil, ctx.Err()
-			case <-time.After(100 * time.Millisecond):
 			}
 			continue
 		}
@@ -112,63 +112,36 @@ func portHolder(address string) (pid int, binary string) {
 	if err != nil || perr != nil {
 		return 0, ""
 	}
-	inodes := listeningInodes(host, uint16(number))
-	links, err := filepath.Glob("/proc/[0-9]*/fd/*")
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return 0, ""
 	}
-	for _, link := range links {
-		target, err := os.Readlink(link)
-		if err != nil || !slices.Contains(inodes, target) {
+	sockets := conflictingSockets(proc, host, number)
+	processes, _ := proc.AllProcs() // none are visible on error
+	for _, p := range processes {
+		targets, _ := p.FileDescriptorTargets() // fails for the processes of other users
+		if !slices.ContainsFunc(targets, func(t string) bool { return slices.Contains(sockets, t) }) {
 			continue
 		}
-		dir := filepath.Dir(filepath.Dir(link))
-		if pid, err = strconv.Atoi(filepath.Base(dir)); err != nil {
-			continue
-		}
-		binary, err = os.Readlink(filepath.Join(dir, "exe"))
-		if err != nil {
-			binary = unknownBinary
-		}
-		return pid, binary
+		binary, _ = p.Executable() // empty on error
+		return p.PID, cmp.Or(binary, unknownBinary)
 	}
 	return 0, ""
 }
 
-// listeningInodes returns the listening sockets that conflict with host and port, in the form of /proc/<pid>/fd link
+// conflictingSockets returns the listening sockets that prevent binding host:port, in the form of file descriptor
 // targets.
-func listeningInodes(host string, port uint16) []string {
-	const stateListen = "0A"
+func conflictingSockets(proc procfs.FS, host string, port uint64) []string {
+	const stateListen = 0x0a
+	v4, _ := proc.NetTCP() // a table is missing if its protocol is disabled
+	v6, _ := proc.NetTCP6()
+	want := net.ParseIP(host)
 	var out []string
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		b, err := os.ReadFile(table)
-		if err != nil {
-			continue
-		}
-		for line := range strings.Lines(string(b)) {
-			f := strings.Fields(line)
-			if len(f) > 9 && f[3] == stateListen && conflicts(f[1], host, port) {
-				out = append(out, "socket:["+f[9]+"]")
-			}
+	for _, s := range slices.Concat(v4, v6) {
+		overlaps := want == nil || want.IsUnspecified() || s.LocalAddr.IsUnspecified() || s.LocalAddr.Equal(want)
+		if s.St == stateListen && s.LocalPort == port && overlaps {
+			out = append(out, fmt.Sprintf("socket:[%d]", s.Inode))
 		}
 	}
 	return out
-}
-
-// conflicts reports whether a local address in /proc/net/tcp, such as 0100007F:1F90, prevents binding host:port.
-func conflicts(local, host string, port uint16) bool {
-	a, p, _ := strings.Cut(local, ":")
-	if n, err := strconv.ParseUint(p, 16, 16); err != nil || uint16(n) != port {
-		return false
-	}
-	b, err := hex.DecodeString(a)
-	if err != nil {
-		return false
-	}
-	for i := 0; i+4 <= len(b); i += 4 { // each 32-bit word is in host byte order (little-endian)
-		slices.Reverse(b[i : i+4])
-	}
-	bound, ok := netip.AddrFromSlice(b)
-	want, err := netip.ParseAddr(host)
-	return ok && (err != nil || want.IsUnspecified() || bound.IsUnspecified() || bound.Unmap() == want.Unmap())
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/audit"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -60,7 +61,7 @@ const maxRecent = 2
 // Open opens the segment directory, creating it if needed.
 func Open(o Options) (*Log, error) {
 	if o.Write == nil {
-		o.Write = writeFile
+		o.Write = func(path string, b []byte) error { return atomicfile.Write(path, b, 0o600) }
 	}
 	if o.Retry == 0 {
 		o.Retry = 10 * time.Second
@@ -68,12 +69,14 @@ func Open(o Options) (*Log, error) {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open audit segments: %w", err)
 	}
-	leftovers, err := filepath.Glob(filepath.Join(o.Dir, "*.tmp"))
+	leftovers, err := os.ReadDir(o.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("open audit segments: %w", err)
 	}
 	for _, f := range leftovers {
-		_ = os.Remove(f) // left over from an interrupted write
+		if atomicfile.IsTemp(f.Name()) {
+			_ = os.Remove(filepath.Join(o.Dir, f.Name())) // left over from an interrupted write
+		}
 	}
 	l := &Log{o: o, local: map[uint64]*index{}}
 	l.instrument()
@@ -326,26 +329,6 @@ func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntr
 		reason = "the local file is missing"
 	}
 	return nil, fleet.NewError(fleet.ErrUnavailable, "audit", "cannot read the audit segment with entries %d to %d: %s, and no reachable member has a copy (%s)", s.From, s.To, reason, strings.TrimPrefix(l.path(s), l.o.Dir+"/"))
-}
-
-// writeFile writes a file atomically and durably.
-func writeFile(path string, b []byte) error {
-	tmp, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(b)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = os.Rename(path+".tmp", path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(path+".tmp"))
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 func (l *Log) instrument() {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // maxPendingCalls limits the number of file system calls that may be blocked at once.
@@ -76,15 +77,12 @@ func (d directory) put(name string, r io.Reader) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("write backup %s: %w", name, err), os.Remove(f.Name()))
 	}
-	dir, err := os.Open(d.path)
-	if err != nil {
-		return fmt.Errorf("sync backup directory: %w", err)
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.SyncDir(d.path)
 }
 
 const (
-	// tempPrefix marks partially written files, which are deleted after tempMaxAge.
+	// tempPrefix marks partially written files, which are deleted after tempMaxAge. The directory may be shared with
+	// other programs, so the names of package atomicfile would not be distinctive enough.
 	tempPrefix = ".tmp-"
 	tempMaxAge = 24 * time.Hour
 )

@@ -10,12 +10,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // Binaries stores the files of binary releases on a member's disk, by digest. The files are large and are always
@@ -45,7 +45,6 @@ const (
 	unlistedRetention = 24 * time.Hour
 	// verifyInterval is how often all files are reverified to detect disk corruption.
 	verifyInterval = 6 * time.Hour
-	partPrefix     = ".part-"
 )
 
 func (s *Binaries) path(d fleet.Digest) string { return filepath.Join(s.Dir, d.Hex()) }
@@ -66,20 +65,17 @@ func (s *Binaries) Put(d fleet.Digest, write func(io.Writer) error) error {
 		defer s.mu.Unlock()
 		s.inFlight--
 	}()
-	tmp, err := os.CreateTemp(s.Dir, partPrefix+"*")
+	err := atomicfile.WriteFunc(s.path(d), 0o600, func(f *os.File) error {
+		sum := sha256.New()
+		if err := write(&limitedWriter{w: io.MultiWriter(f, sum), remaining: fleet.MaxBinaryBytes}); err != nil {
+			return err
+		}
+		if got := fleet.Digest("sha256:" + hex.EncodeToString(sum.Sum(nil))); got != d {
+			return fleet.Invalid("digest", "the received file has digest %s, expected %s: upload it again", got.Short(), d.Short())
+		}
+		return nil
+	})
 	if err != nil {
-		return fmt.Errorf("store binary: %w", err)
-	}
-	sum := sha256.New()
-	err = write(&limitedWriter{w: io.MultiWriter(tmp, sum), remaining: fleet.MaxBinaryBytes})
-	if got := fleet.Digest("sha256:" + hex.EncodeToString(sum.Sum(nil))); err == nil && got != d {
-		err = fleet.Invalid("digest", "the received file has digest %s, expected %s: upload it again", got.Short(), d.Short())
-	}
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = install(tmp.Name(), s.path(d))
-	}
-	if err != nil {
-		_ = os.Remove(tmp.Name())
 		return err
 	}
 	s.mu.Lock()
@@ -106,7 +102,7 @@ func (s *Binaries) reserve() error {
 	}
 	var used int64
 	for _, f := range files {
-		if info, err := f.Info(); err == nil && !strings.HasPrefix(f.Name(), partPrefix) {
+		if info, err := f.Info(); err == nil && !atomicfile.IsTemp(f.Name()) {
 			used += info.Size()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // Files stores the content of managed rules releases on a member's disk, by digest. It fetches missing or corrupt
@@ -51,30 +52,10 @@ func (f *Files) Put(b []byte) error {
 	if err := os.MkdirAll(f.Dir, 0o700); err != nil {
 		return fmt.Errorf("store release: %w", err)
 	}
-	tmp, err := os.CreateTemp(f.Dir, ".tmp-*")
-	if err != nil {
+	if err := atomicfile.Write(f.path(d), b, 0o600); err != nil {
 		return fmt.Errorf("store release: %w", err)
 	}
-	_, err = tmp.Write(b)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = install(tmp.Name(), f.path(d))
-	}
-	if err != nil {
-		return fmt.Errorf("store release: %w", errors.Join(err, os.RemoveAll(tmp.Name())))
-	}
 	return nil
-}
-
-// install durably renames a synced file.
-func install(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return fmt.Errorf("store file: %w", err)
-	}
-	dir, err := os.Open(filepath.Dir(to))
-	if err != nil {
-		return fmt.Errorf("store file: %w", err)
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // Blob returns stored content, or fleet.ErrNotFound.

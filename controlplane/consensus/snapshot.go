@@ -15,6 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/pacing"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // throttledSnapshot is a locally taken snapshot. Snapshots received from the leader are not throttled.
@@ -235,7 +236,10 @@ func (s *checksumSink) Close() error {
 	if err != nil {
 		return err
 	}
-	return writeSynced(filepath.Join(s.dir, metaChecksumFile), sum)
+	if err := atomicfile.Replace(filepath.Join(s.dir, metaChecksumFile), 0o600, atomicfile.Bytes([]byte(sum))); err != nil {
+		return fmt.Errorf("write snapshot metadata checksum: %w", err)
+	}
+	return nil
 }
 
 // sync flushes the partial snapshot, which Raft's store writes to a temporary directory.
@@ -245,17 +249,4 @@ func (s *checksumSink) sync() error { return syncFile(filepath.Join(s.dir+".tmp"
 func (s *checksumSink) Cancel() error {
 	s.canceled = true
 	return s.SnapshotSink.Cancel()
-}
-
-// writeSynced writes a file atomically.
-func writeSynced(path, text string) error {
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("write snapshot metadata checksum: %w", err)
-	}
-	_, err = f.WriteString(text)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write snapshot metadata checksum: %w", err)
-	}
-	return os.Rename(path+".tmp", path)
 }

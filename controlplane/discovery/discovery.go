@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -152,19 +152,8 @@ func (c *Consul) report(ctx context.Context, op string, err error) {
 	}
 }
 
-// backoff returns the jittered delay for this failure and the base delay for the next.
-func (c *Consul) backoff(pause time.Duration) (wait, next time.Duration) {
-	return pause/2 + rand.N(pause/2+1), min(2*pause, c.o.MaxRetry)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
-}
+// newBackoff returns the delays after consecutive failures.
+func (c *Consul) newBackoff() *retry.Backoff { return retry.NewBackoff(c.o.Retry, c.o.MaxRetry) }
 
 // maxErrorText limits the response text included in an error, in bytes.
 const maxErrorText = 200

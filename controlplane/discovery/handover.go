@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // handoverPollInterval is how often a stopping member checks whether the new leader has registered the nodes.
@@ -157,7 +159,7 @@ func (r *Registrar) Stop(ctx context.Context, hasPeers bool) error {
 		if err != nil || remaining == 0 {
 			return r.c.translateError(err)
 		}
-		if sleep(ctx, handoverPollInterval); ctx.Err() != nil {
+		if retry.Sleep(ctx, handoverPollInterval); ctx.Err() != nil {
 			return nil // no takeover, so the registrations expire
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Metadata keys set on every registration.
@@ -135,24 +136,23 @@ func (r *Registrar) id(s Service) string {
 
 // Run reconciles the registrations with the inventory until ctx is done.
 func (r *Registrar) Run(ctx context.Context) error {
-	retry := r.c.o.Retry
+	backoff := r.c.newBackoff()
 	for ctx.Err() == nil {
 		err := r.c.translateError(r.reconcile(ctx))
 		if err == nil {
 			r.c.report(ctx, opRegister, r.rejectionError())
 		} else {
 			r.c.report(ctx, opRegister, err)
-			var pause time.Duration
-			pause, retry = r.c.backoff(retry)
-			sleep(ctx, min(pause, r.o.TTL/3)) // refresh the working checks before they expire
-			r.swept = time.Time{}             // Consul may have lost its state
+			pause := retry.Jitter(backoff.Next(), 0.5, 1)
+			retry.Sleep(ctx, min(pause, r.o.TTL/3)) // refresh the working checks before they expire
+			r.swept = time.Time{}                   // Consul may have lost its state
 			continue
 		}
-		retry = r.c.o.Retry
+		backoff.Reset()
 		wait, cancel := context.WithTimeout(ctx, r.o.Step)
 		r.o.Changed(wait)
 		cancel()
-		sleep(ctx, minQueryInterval)
+		retry.Sleep(ctx, minQueryInterval)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -66,7 +67,7 @@ func (c *Consul) Members(ctx context.Context, service string) ([]string, error) 
 // watch repeats a blocking query until ctx is done.
 func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOptions) (*api.QueryMeta, error), failed func(error)) {
 	var index uint64
-	retry := c.o.Retry
+	backoff := c.newBackoff()
 	for ctx.Err() == nil {
 		queryCtx, cancel := context.WithTimeout(ctx, waitTime+waitTime/8+callTimeout) // Consul adds up to 1/16 of jitter
 		meta, err := query((&api.QueryOptions{WaitIndex: index, WaitTime: waitTime}).WithContext(queryCtx))
@@ -82,7 +83,7 @@ func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOpti
 				failed(err)
 			}
 			index = 0 // Consul may have been restored from a backup
-			pause, retry = c.backoff(retry)
+			pause = retry.Jitter(backoff.Next(), 0.5, 1)
 		case meta.LastIndex == 0:
 			index, pause = 0, noIndexDelay
 		case meta.LastIndex < index: // the index went backward, so reset it
@@ -91,10 +92,10 @@ func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOpti
 			index = meta.LastIndex
 		}
 		if err == nil {
-			retry = c.o.Retry
+			backoff.Reset()
 		}
 		c.report(ctx, op, err)
-		sleep(ctx, pause)
+		retry.Sleep(ctx, pause)
 	}
 }
 

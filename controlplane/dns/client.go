@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // ZoneInfo is the zone as reported by a name server.
@@ -64,10 +65,8 @@ func Await(ctx context.Context, servers []string, name, value string) error {
 				if has, err := hasTXT(ctx, addr, name, value); has || err != nil && ctx.Err() == nil {
 					return nil
 				}
-				select {
-				case <-ctx.Done():
+				if !retry.Sleep(ctx, awaitPollInterval) {
 					return fleet.NewError(fleet.ErrTimeout, "challenge", "name server %s does not have the TXT record for %s yet: check its transfers or updates with 'fleetctl dns zone check'", addr, name)
-				case <-time.After(awaitPollInterval):
 				}
 			}
 		})

@@ -10,6 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -45,7 +46,7 @@ type notifier struct {
 type pendingNotify struct {
 	pending bool
 	at      time.Time
-	backoff time.Duration
+	backoff *retry.Backoff
 }
 
 func newNotifier(s *Server) *notifier {
@@ -70,15 +71,13 @@ func (n *notifier) run(ctx context.Context) error {
 			if serial = apex.Serial; !known || content != notified {
 				known, notified = true, content
 				for i := range todo {
-					todo[i] = pendingNotify{pending: true}
+					todo[i] = pendingNotify{pending: true, backoff: retry.NewBackoff(notifyRetry, notifyRetryMax)}
 				}
 			}
 		}
 		n.notifyDue(ctx, todo)
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }
@@ -99,8 +98,7 @@ func (n *notifier) notifyDue(ctx context.Context, todo []pendingNotify) {
 				todo[i] = pendingNotify{}
 				return
 			}
-			todo[i].backoff = min(max(notifyRetry, 2*todo[i].backoff), notifyRetryMax)
-			todo[i].at = time.Now().Add(todo[i].backoff)
+			todo[i].at = time.Now().Add(todo[i].backoff.Next())
 			if ctx.Err() == nil {
 				n.s.o.Telemetry.Logger.WarnContext(ctx, "failed to notify secondary, retrying", "secondary", n.peers[i].Addr, "err", err)
 			}

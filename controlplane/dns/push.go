@@ -15,6 +15,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // PushSource is a Source that also reports whether a label was ever issued, even if its host was deleted.
@@ -63,7 +64,7 @@ func (p *Push) Run(ctx context.Context) error {
 	var have map[rrset][]dns.RR
 	var lastFull time.Time
 	var serial uint32
-	pause := pushPause
+	backoff := retry.NewBackoff(pushRetry, pushRetryMax)
 	for {
 		apex := p.Source.Apex()
 		var err error
@@ -79,13 +80,15 @@ func (p *Push) Run(ctx context.Context) error {
 			serial = apex.Serial
 			have, err = p.reconcile(ctx, apex, have)
 		}
-		if pause = p.recordResult(ctx, apex.Serial, pause, err); err != nil {
-			have = nil // the remote state is unknown
+		p.recordResult(ctx, apex.Serial, err)
+		pause := pushPause
+		if err != nil {
+			have, pause = nil, backoff.Next() // the remote state is unknown
+		} else {
+			backoff.Reset()
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }
@@ -98,18 +101,17 @@ func (p *Push) Status() PeerStatus {
 	return p.status
 }
 
-// recordResult updates the status and returns the delay before the next attempt.
-func (p *Push) recordResult(ctx context.Context, serial uint32, pause time.Duration, err error) time.Duration {
+// recordResult updates the status and logs a failure.
+func (p *Push) recordResult(ctx context.Context, serial uint32, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.status.Err = err; err == nil {
 		p.status.Serial, p.status.At = serial, time.Now()
-		return pushPause
+		return
 	}
 	if ctx.Err() == nil {
 		p.Logger.WarnContext(ctx, "failed to push zone, retrying", "primary", p.Server, "err", err)
 	}
-	return min(max(2*pause, pushRetry), pushRetryMax)
 }
 
 // desired returns the managed records that the zone should contain.

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -73,7 +74,7 @@ func NewProjection(o ProjectionOptions) (*Projection, error) {
 // Run consumes events until ctx is done. It recreates the stream and the consumer whenever they are missing.
 func (p *Projection) Run(ctx context.Context) error {
 	log := p.o.Telemetry.Logger
-	backoff, failing := minBackoff, false
+	backoff, failing := retry.NewBackoff(minBackoff, maxBackoff), false
 	for ctx.Err() == nil {
 		cons, err := p.consumer(ctx)
 		p.o.Store.checkLedger(ctx)
@@ -81,7 +82,8 @@ func (p *Projection) Run(ctx context.Context) error {
 			if failing {
 				log.InfoContext(ctx, "event stream recovered")
 			}
-			backoff, failing = minBackoff, false
+			backoff.Reset()
+			failing = false
 			err = p.consume(ctx, cons)
 		}
 		if ctx.Err() != nil {
@@ -91,19 +93,9 @@ func (p *Projection) Run(ctx context.Context) error {
 			log.WarnContext(ctx, "event stream unavailable, nodes are spooling events", "err", err)
 		}
 		failing = true
-		sleep(ctx, backoff)
-		backoff = min(2*backoff, maxBackoff)
+		backoff.Wait(ctx)
 	}
 	return nil
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
 }
 
 // consumer returns this member's durable consumer, creating it and the stream if needed.
@@ -175,7 +167,8 @@ func gather(first jetstream.Msg, from <-chan jetstream.Msg) []jetstream.Msg {
 // project stores a batch, retrying until it succeeds, and then acknowledges it to JetStream and to the nodes.
 func (p *Projection) project(ctx context.Context, msgs []jetstream.Msg) {
 	b := p.decodeBatch(ctx, msgs)
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	backoff := retry.NewBackoff(minBackoff, maxBackoff)
+	for {
 		err := p.store(ctx, b)
 		if err == nil {
 			break
@@ -184,7 +177,7 @@ func (p *Projection) project(ctx context.Context, msgs []jetstream.Msg) {
 			return
 		}
 		p.o.Telemetry.Logger.ErrorContext(ctx, "failed to store events, retrying", "events", len(b.events), "err", err)
-		sleep(ctx, backoff)
+		backoff.Wait(ctx)
 	}
 	for _, m := range b.stored {
 		_ = m.Ack() // if lost, JetStream redelivers and the store deduplicates

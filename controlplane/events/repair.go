@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -96,7 +97,7 @@ func (r *Repair) Run(ctx context.Context) error {
 			r.o.Telemetry.Logger.WarnContext(ctx, "failed to fetch missing events from other members", "err", err)
 		}
 		failing = err != nil
-		sleep(ctx, r.o.Interval)
+		retry.Sleep(ctx, r.o.Interval)
 	}
 	return nil
 }
@@ -165,7 +166,7 @@ func (r *Repair) fill(ctx context.Context) error {
 			}
 			gap.From = part.To + 1
 			r.missing.Store(r.missing.Load() - min(r.missing.Load(), part.To-part.From+1))
-			sleep(ctx, r.o.Pause)
+			retry.Sleep(ctx, r.o.Pause)
 		}
 	}
 	return failed

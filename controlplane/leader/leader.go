@@ -12,6 +12,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Proposer commits a command and returns its result. If it returns fleet.ErrUnavailable, leadership or quorum was lost
@@ -41,10 +42,8 @@ func Reconcile(ctx context.Context, pause time.Duration, watch func() (changed f
 		until, stop := context.WithTimeout(ctx, wait)
 		_ = changed(until) // a change and a timeout both start the next step
 		stop()
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }

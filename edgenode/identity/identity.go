@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -179,22 +180,10 @@ func writeFile(dir, name string, b []byte) error {
 	if len(b) > maxFile {
 		return fleet.NewError(fleet.ErrTooLarge, name, "%s would have %d bytes; the limit is %d", name, len(b), maxFile)
 	}
-	f, err := os.CreateTemp(dir, ".tmp-*")
-	if err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, name), b, 0o600); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write %s: %w", name, errors.Join(err, os.Remove(f.Name())))
-	}
-	if err := os.Rename(f.Name(), filepath.Join(dir, name)); err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return nil
 }
 
 // nextKeyFile stores the key of an unfinished renewal. It is written before the request is sent, so a retry uses the

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -131,7 +132,7 @@ func (patcher *Patcher) withLock(ctx context.Context, do func(journal) error) er
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return fmt.Errorf("lock %s: %w", lock.Name(), err)
 		}
-		if !sleep(ctx, probeInterval) {
+		if !retry.Sleep(ctx, probeInterval) {
 			return ctx.Err()
 		}
 	}
@@ -243,7 +244,7 @@ func (patcher *Patcher) reboot(ctx context.Context, before string) error {
 	if _, err := patcher.run(ctx, nil, patcher.Reboot...); err != nil {
 		return err
 	}
-	if sleep(ctx, rebootTimeout) {
+	if retry.Sleep(ctx, rebootTimeout) {
 		return fleet.NewError(fleet.ErrTimeout, "reboot", "the node did not reboot within %s", rebootTimeout)
 	}
 	return ctx.Err()
@@ -260,23 +261,11 @@ func (patcher *Patcher) startNode(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		if !sleep(ctx, probeInterval) {
+		if !retry.Sleep(ctx, probeInterval) {
 			return fmt.Errorf("the node is not serving: %w", errors.Join(startErr, err))
 		}
 		if startErr != nil {
 			_, startErr = patcher.run(ctx, nil, patcher.Start...)
 		}
-	}
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

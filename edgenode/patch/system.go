@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 const (
@@ -250,22 +251,14 @@ func bootTime() (time.Time, error) {
 	return time.Now().Add(-time.Duration(i.Uptime) * time.Second), nil
 }
 
-// writeFile replaces a file atomically and durably.
+// writeFile replaces a file atomically and durably. The umask does not apply to mode.
 func writeFile(path string, b []byte, mode fs.FileMode) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".part-*")
+	err := atomicfile.WriteFunc(path, mode, func(f *os.File) error {
+		_, err := f.Write(b)
+		return errors.Join(err, f.Chmod(mode))
+	})
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(f.Name())))
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/admission"
 	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -171,7 +172,7 @@ func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*
 	for _, l := range listeners {
 		_ = l.Close() // already closed if its server failed
 	}
-	sleep(ctx, p.limits.Linger)
+	retry.Sleep(ctx, p.limits.Linger)
 	var g errgroup.Group
 	for _, s := range servers {
 		g.Go(func() error { return s.Shutdown(ctx) })
@@ -197,13 +198,13 @@ func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*
 // waitIdle waits until no request is in progress.
 func (p *Proxy) waitIdle(ctx context.Context) {
 	for p.active.Load() > 0 && ctx.Err() == nil {
-		sleep(ctx, 5*time.Millisecond)
+		retry.Sleep(ctx, 5*time.Millisecond)
 	}
 }
 
 func (p *Proxy) sweepLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		sleep(ctx, sweepInterval)
+		retry.Sleep(ctx, sweepInterval)
 		p.origins.sweep(p.snapshot())
 	}
 }
@@ -214,14 +215,4 @@ func (p *Proxy) snapshot() *state.Snapshot {
 		return s
 	}
 	return &state.Snapshot{}
-}
-
-// sleep returns after d or when ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

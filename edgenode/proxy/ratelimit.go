@@ -20,6 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/fleet/rules"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -180,7 +181,7 @@ func (l *limiter) wait(ctx context.Context, d time.Duration, maxWaiting int) boo
 	if l.waiting.Add(1) > int64(maxWaiting) {
 		return false
 	}
-	sleep(ctx, d)
+	retry.Sleep(ctx, d)
 	return ctx.Err() == nil
 }
 

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // File names of a release's binaries.
@@ -105,7 +106,10 @@ func (d *Disk) Update(next func(Journal) Journal) error {
 	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		return fmt.Errorf("write journal: %w", err)
 	}
-	return writeFile(d.dir, journalFile, b)
+	if err := atomicfile.Write(filepath.Join(d.dir, journalFile), b, 0o600); err != nil {
+		return fmt.Errorf("write %s: %w", journalFile, err)
+	}
+	return nil
 }
 
 // Binary returns the path of a release's binary after verifying its digest, so a corrupt file is never run.
@@ -167,7 +171,7 @@ func (d *Disk) Add(version string, p fleet.Binaries) error {
 	}
 	b, err := json.Marshal(p)
 	if err == nil {
-		err = writeFile(dir, binariesFile, b)
+		err = atomicfile.Write(filepath.Join(dir, binariesFile), b, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("add release %s: %w", version, err)
@@ -176,7 +180,7 @@ func (d *Disk) Add(version string, p fleet.Binaries) error {
 	if err := errors.Join(os.RemoveAll(to), os.Rename(dir, to)); err != nil {
 		return fmt.Errorf("add release %s: %w", version, err)
 	}
-	return syncDir(d.dir)
+	return atomicfile.SyncDir(d.dir)
 }
 
 // PartPath returns the download path for c. An existing file is a partial download.
@@ -239,28 +243,4 @@ func verifyFile(path string, c fleet.Content) error {
 		return fleet.NewError(fleet.ErrCorrupt, "binary", "%s does not match the released binary", filepath.Base(path))
 	}
 	return nil
-}
-
-// writeFile replaces a file atomically and durably.
-func writeFile(dir, name string, b []byte) error {
-	f, err := os.CreateTemp(dir, partPrefix+"*")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
-	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), filepath.Join(dir, name))
-	}
-	if err != nil {
-		return fmt.Errorf("write %s: %w", name, errors.Join(err, os.Remove(f.Name())))
-	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

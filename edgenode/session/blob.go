@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // blobAttempts is the number of attempts over the bus before falling back to HTTPS. Any member of the queue group may
@@ -88,10 +89,8 @@ func (s *Session) fetchBus(ctx context.Context, t *transfer) error {
 	var err error
 	for attempt := range blobAttempts {
 		if attempt > 0 {
-			select {
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, blobBackoff<<attempt) {
 				return ctx.Err()
-			case <-time.After(blobBackoff << attempt):
 			}
 		}
 		if err = s.fetchChunks(ctx, t); err == nil || errors.Is(err, fleet.ErrTooLarge) || errors.Is(err, errNotConnected) {

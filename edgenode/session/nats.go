@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -97,10 +98,8 @@ func (b *natsBus) Run(ctx context.Context, h Handlers) error {
 			return nil
 		}
 		b.options.Telemetry.Logger.WarnContext(ctx, "NATS connection closed", "err", err)
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, jitter(maxReconnectWait)) {
 			return nil
-		case <-time.After(jitter(maxReconnectWait)):
 		}
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -36,7 +36,7 @@ func (s *Session) syncManifests(ctx context.Context) {
 	}
 	timer := time.NewTimer(first)
 	defer timer.Stop()
-	retry, retrying := firstRetry, false
+	backoff, retrying := retry.NewBackoff(firstRetry, s.options.PollInterval), false
 	for {
 		var complete bool
 		select {
@@ -59,10 +59,9 @@ func (s *Session) syncManifests(ctx context.Context) {
 		}
 		wait := jitter(s.options.PollInterval)
 		if retrying = !complete; complete {
-			retry = firstRetry
+			backoff.Reset()
 		} else {
-			wait = min(wait, jitter(retry))
-			retry = min(2*retry, s.options.PollInterval)
+			wait = min(wait, jitter(backoff.Next()))
 		}
 		timer.Reset(wait)
 	}
@@ -70,7 +69,7 @@ func (s *Session) syncManifests(ctx context.Context) {
 
 // jitter returns a random duration between 0.75d and 1.25d, so nodes that started together do not poll together.
 func jitter(d time.Duration) time.Duration {
-	return d*3/4 + rand.N(d/2+1)
+	return retry.Jitter(d, 0.75, 1.25)
 }
 
 // poll fetches the node's manifests over the bus, falling back to HTTPS, and applies them. It reports whether every

@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 const (
@@ -47,7 +48,7 @@ func createBootDir(root, boot string) (string, *os.File, error) {
 	}
 	lock, err := lockDir(filepath.Join(root, name))
 	if err == nil {
-		err = syncDir(root)
+		err = atomicfile.SyncDir(root)
 	}
 	return name, lock, err
 }
@@ -86,14 +87,6 @@ func lockDir(dir string) (*os.File, error) {
 		return nil, errors.Join(errInUse, f.Close())
 	}
 	return f, nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // adopt takes over the directories of exited workers and measures the size of the others. It must not be called
@@ -399,7 +392,7 @@ func writeSegment(path string, b []byte) (*os.File, error) {
 		err = os.Rename(path+".tmp", path)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = atomicfile.SyncDir(filepath.Dir(path))
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -44,7 +45,8 @@ type publishResult struct {
 // send publishes spooled events in order and resends those that are not released in time. A JetStream acknowledgment
 // does not release an event, because JetStream may lose its storage.
 func (s *Spool) send(ctx context.Context, p Publisher) {
-	done, busy, backoff := make(chan publishResult, inFlight), 0, time.Duration(0)
+	done, busy := make(chan publishResult, inFlight), 0
+	backoff, failing := retry.NewBackoff(minBackoff, maxBackoff), false
 	for ctx.Err() == nil {
 		items, wait := s.pick(ctx, s.opts.Now(), inFlight-busy)
 		for _, it := range items {
@@ -64,14 +66,15 @@ func (s *Spool) send(ctx context.Context, p Publisher) {
 			err = cmp.Or(err, s.requeueFailed(<-done))
 		}
 		if err == nil {
-			backoff = 0
+			backoff.Reset()
+			failing = false
 			continue
 		}
-		if backoff == 0 && ctx.Err() == nil {
+		if !failing && ctx.Err() == nil {
 			s.log().WarnContext(ctx, "failed to publish events; retaining them in the spool", "err", err)
 		}
-		backoff = min(max(2*backoff, minBackoff), maxBackoff)
-		s.sleep(ctx, backoff)
+		failing = true
+		backoff.Wait(ctx)
 	}
 	for ; busy > 0; busy-- {
 		_ = s.requeueFailed(<-done) // failed items are resent after the next start
@@ -86,16 +89,6 @@ func (s *Spool) requeueFailed(it publishResult) error {
 		it.j.next = min(it.j.next, it.seq)
 	}
 	return it.err
-}
-
-// sleep waits until d has elapsed or ctx is done.
-func (s *Spool) sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
 }
 
 // pick returns up to limit items to send now. wait is the time until a resend may be due.

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // Layout of Options.Dir: the current and previous manifests files, and a directory of blobs named by digest.
@@ -117,7 +118,7 @@ func (d *disk) write(r record, needed iter.Seq[fleet.Digest]) error {
 		inline, size = map[fleet.Digest][]byte{}, 0
 	}
 	if d.unsynced.Load() {
-		if err := syncDir(filepath.Join(d.dir, blobsDir)); err != nil {
+		if err := atomicfile.SyncDir(filepath.Join(d.dir, blobsDir)); err != nil {
 			return err
 		}
 		d.unsynced.Store(false)
@@ -146,7 +147,7 @@ func (d *disk) replace(r record) error {
 	if err := os.Rename(tmp, current); err != nil {
 		return fmt.Errorf("write manifests: %w", err)
 	}
-	return syncDir(d.dir)
+	return atomicfile.SyncDir(d.dir)
 }
 
 // blob returns the verified content of a blob. It deletes a corrupt file, so the blob is fetched again.
@@ -194,11 +195,7 @@ func (d *disk) addInline(digest fleet.Digest, b []byte, limit int) bool {
 func (d *disk) writeBlobFile(digest fleet.Digest, b []byte) error {
 	d.filesWritten.Add(1)
 	d.unsynced.Store(true)
-	tmp, err := writeTemp(filepath.Join(d.dir, blobsDir), b)
-	if err != nil {
-		return fmt.Errorf("store blob: %w", err)
-	}
-	if err := os.Rename(tmp, d.path(digest)); err != nil {
+	if err := atomicfile.Replace(d.path(digest), 0o600, atomicfile.Bytes(b)); err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
 	return nil
@@ -259,12 +256,4 @@ func writeTemp(dir string, b []byte) (string, error) {
 		return "", errors.Join(err, os.Remove(f.Name()))
 	}
 	return f.Name(), nil
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

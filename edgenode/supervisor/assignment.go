@@ -11,6 +11,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -69,7 +70,8 @@ func (u *updater) setState(ctx context.Context, state fleet.SupervisorState, rea
 // stageWithRetry downloads and verifies the release, retrying transient errors with backoff. It reports whether the
 // release may run.
 func (u *updater) stageWithRetry(ctx context.Context, a fleet.Assignment) bool {
-	for wait := stageRetry; ; wait = min(2*wait, stageRetryMax) {
+	backoff := retry.NewBackoff(stageRetry, stageRetryMax)
+	for {
 		err := u.stage(ctx, a)
 		if err == nil {
 			return true
@@ -83,6 +85,7 @@ func (u *updater) stageWithRetry(ctx context.Context, a fleet.Assignment) bool {
 				return false
 			}
 		}
+		wait := backoff.Next()
 		u.log.WarnContext(ctx, "failed to fetch release; retrying", "release", a.Release, "after", wait, "err", err)
 		if !sleepJittered(ctx, wait) {
 			return false

@@ -16,6 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -89,7 +90,8 @@ func enroll(ctx context.Context, o Options) error {
 	}
 	client := newAPIClient(mtls.PinnedTLS(pin))
 	defer client.close()
-	for wait := enrollRetry; ; wait = min(2*wait, enrollRetryMax) {
+	backoff := retry.NewBackoff(enrollRetry, enrollRetryMax)
+	for {
 		request := fleet.EnrollRequest{
 			Token: token, Node: o.Config.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Config.Addresses, Sent: time.Now(),
 			Software: buildinfo.Version,
@@ -102,6 +104,7 @@ func enroll(ctx context.Context, o Options) error {
 		if rejected, ok := errors.AsType[permanentError](err); ok {
 			return fmt.Errorf("the control plane rejected this node: %w (create a new token with `fleetctl node join-token` and restart edgesupervisor)", rejected)
 		}
+		wait := backoff.Next()
 		o.Telemetry.Logger.WarnContext(ctx, "failed to reach a member for enrollment; retrying", "after", wait, "err", err)
 		if !sleepJittered(ctx, wait) {
 			return ctx.Err()
@@ -120,14 +123,7 @@ func csrOf(keyPEM []byte) ([]byte, error) {
 // sleepJittered sleeps for d plus up to 12.5% jitter, so nodes that failed together do not retry together. It returns
 // false if ctx is done first.
 func sleepJittered(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(max(d, 0) + rand.N(max(d, 0)/8+1))
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
+	return retry.Sleep(ctx, retry.Jitter(d, 1, 1.125))
 }
 
 // renewer renews the node certificate.
@@ -139,21 +135,21 @@ type renewer struct {
 // run renews the certificate halfway through its lifetime and retries with backoff. A failure does not affect serving.
 func (r renewer) run(ctx context.Context) {
 	log := r.options.Telemetry.Logger
-	wait, jitter := renewRetry, rand.Float64()
+	backoff, jitter := retry.NewBackoff(renewRetry, renewRetryMax), rand.Float64()
 	for {
 		leaf := r.id.Source.Certificate().Leaf
 		if !sleepUntil(ctx, time.Now, renewAt(leaf, jitter)) {
 			return
 		}
 		if err := r.renew(ctx); err != nil {
+			wait := backoff.Next()
 			log.WarnContext(ctx, "failed to renew node certificate; retrying", "after", wait, "valid_until", leaf.NotAfter.UTC().Format(time.RFC3339), "err", err)
 			if !sleepJittered(ctx, wait) {
 				return
 			}
-			wait = min(2*wait, renewRetryMax)
 			continue
 		}
-		wait = renewRetry
+		backoff.Reset()
 		log.InfoContext(ctx, "node certificate renewed", "valid_until", r.id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -96,7 +97,7 @@ func (w *workerManager) swap(ctx context.Context, s swapRequest) error {
 // run keeps a worker running until ctx is done and all workers have drained.
 func (w *workerManager) run(ctx context.Context) {
 	defer w.replaced.Wait()
-	backoff := firstBackoff
+	backoff := retry.NewBackoff(firstBackoff, maxBackoff)
 	var pending *swapRequest
 	for p := w.adopted; ; p = nil {
 		release := w.runnableRelease()
@@ -123,16 +124,16 @@ func (w *workerManager) run(ctx context.Context) {
 		}
 		w.recordCrash(release)
 		if p != nil && time.Since(p.since) >= healthyAfter {
-			backoff = firstBackoff
+			backoff.Reset()
 		}
-		w.log.WarnContext(ctx, "restarting worker", "after", backoff, "err", err)
+		wait := backoff.Next()
+		w.log.WarnContext(ctx, "restarting worker", "after", wait, "err", err)
 		select {
 		case <-ctx.Done():
 		case s := <-w.swaps:
 			pending = &s
-		case <-time.After(backoff):
+		case <-time.After(wait):
 		}
-		backoff = min(2*backoff, maxBackoff)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/theupdateframework/go-tuf/v2/metadata/trustedmetadata"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // Client is the node's TUF client. It persists trusted metadata in Dir, so it can verify known releases after a restart
@@ -292,20 +293,8 @@ func (c *Client) save(t trustedState) error {
 	if err != nil {
 		return fmt.Errorf("save trusted TUF metadata: %w", err)
 	}
-	tmp, err := os.CreateTemp(c.Dir, ".trusted-*")
-	if err != nil {
+	if err := atomicfile.Write(c.path(), b, 0o600); err != nil {
 		return fmt.Errorf("save trusted TUF metadata: %w", err)
 	}
-	_, err = tmp.Write(b)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = os.Rename(tmp.Name(), c.path())
-	}
-	if err != nil {
-		return fmt.Errorf("save trusted TUF metadata: %w", errors.Join(err, os.Remove(tmp.Name())))
-	}
-	dir, err := os.Open(c.Dir)
-	if err != nil {
-		return fmt.Errorf("save trusted TUF metadata: %w", err)
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return nil
 }

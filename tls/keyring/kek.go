@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 const (
@@ -158,7 +159,7 @@ func (k *KEK) Save(path string) error {
 	_, err = f.WriteString(k.marshal())
 	err = errors.Join(err, f.Sync(), f.Close())
 	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = atomicfile.SyncDir(filepath.Dir(path))
 	}
 	if err != nil {
 		return fmt.Errorf("save key-encryption key: %w", errors.Join(err, os.Remove(path)))
@@ -213,14 +214,6 @@ func (KEK) String() string { return "key-encryption key (hidden)" }
 // GoString is like String, for the %#v verb.
 func (k KEK) GoString() string { return k.String() }
 
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
-
 // AddKEK appends a new key to the file at path. The key can decrypt immediately, and encrypts once the cluster
 // activates it.
 func AddKEK(path string) (*KEK, error) {
@@ -266,8 +259,8 @@ func (k *KEK) replace(path string) error {
 	if err := k.Save(next); err != nil {
 		return err
 	}
-	if err := os.Rename(next, path); err != nil {
+	if err := atomicfile.Rename(next, path); err != nil {
 		return fmt.Errorf("replace key-encryption key: %w", err)
 	}
-	return syncDir(filepath.Dir(path))
+	return nil
 }

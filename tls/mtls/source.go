@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 const (
@@ -122,10 +122,10 @@ func WriteIdentity(certFile, keyFile string, certPEM, keyPEM []byte) error {
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	if err := commitPending(keyFile); err != nil {
+	if err := atomicfile.Rename(keyFile+pendingSuffix, keyFile); err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	if err := commitPending(certFile); err != nil {
+	if err := atomicfile.Rename(certFile+pendingSuffix, certFile); err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	return nil
@@ -136,7 +136,7 @@ func finishInterruptedWrite(certFile, keyFile string) error {
 	if _, err := tls.LoadX509KeyPair(certFile+pendingSuffix, keyFile); err != nil {
 		return nil //nolint:nilerr // no pending certificate matches this key, so no write was interrupted
 	}
-	return commitPending(certFile)
+	return atomicfile.Rename(certFile+pendingSuffix, certFile)
 }
 
 func writeSynced(path string, b []byte) error {
@@ -149,16 +149,4 @@ func writeSynced(path string, b []byte) error {
 	}
 	_, err = f.Write(b)
 	return errors.Join(err, f.Sync(), f.Close())
-}
-
-// commitPending renames a pending file into place and syncs the directory.
-func commitPending(path string) error {
-	if err := os.Rename(path+pendingSuffix, path); err != nil {
-		return err
-	}
-	d, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
@@ -111,11 +112,9 @@ func (s *Server) Launch() {
 		if err == nil && leader != "" {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, 25*time.Millisecond) {
 			s.Kill()
 			s.t.Fatalf("Consul did not start (%v):\n%s", err, s.log.String())
-		case <-time.After(25 * time.Millisecond):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // ServiceWatcher watches Consul services.
@@ -99,10 +100,8 @@ func (l *OriginLoop) Run(ctx context.Context) error {
 		}
 		cancel()
 		<-changed
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, l.o.BatchInterval) {
 			return nil
-		case <-time.After(l.o.BatchInterval):
 		}
 	}
 }

@@ -31,6 +31,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -176,10 +177,8 @@ func (l *Loop) Run(ctx context.Context) error {
 				}
 				// The subscription overflowed or the store was closed. Resubscribe and rescan the store for missed
 				// events.
-				select {
-				case <-ctx.Done():
+				if !retry.Sleep(ctx, flushInterval) {
 					return nil
-				case <-time.After(flushInterval):
 				}
 				stored, cancel = l.o.Events.Subscribe()
 				for _, w := range t.forTenant("") {

@@ -11,6 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -50,10 +51,8 @@ func (l *ReencryptLoop) Run(ctx context.Context) error {
 		if ws.WatchCtx(ctx) != nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, reencryptInterval) {
 			return nil
-		case <-time.After(reencryptInterval):
 		}
 	}
 }

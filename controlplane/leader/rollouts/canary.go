@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/rollout"
 )
@@ -59,7 +60,7 @@ const (
 // CanaryLoop tests tenant changes on one node of a group before it promotes them to all nodes.
 //
 // It collects evidence from the canary in memory, so a new leader restarts the bake. The manifest loop derives from the
-// state which content each node runs.
+// state which content each node runs. Report may be called at any time, also on a follower.
 type CanaryLoop struct {
 	o       CanaryOptions
 	reports chan fleet.Report
@@ -136,10 +137,7 @@ func (l *CanaryLoop) Run(ctx context.Context) error {
 				more = false
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(canaryMinInterval):
-		}
+		retry.Sleep(ctx, canaryMinInterval)
 	}
 	return nil
 }

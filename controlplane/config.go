@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
@@ -431,8 +431,8 @@ func (c Config) validateTelemetry() error {
 }
 
 // callerLimits returns the API rate and concurrency limits.
-func (c Config) callerLimits() api.CallerLimits {
-	return api.CallerLimits{Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency), Nodes: max(0, c.APINodeConcurrency)}
+func (c Config) callerLimits() server.Limits {
+	return server.Limits{Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency), Nodes: max(0, c.APINodeConcurrency)}
 }
 
 // advertised returns this member's record with the addresses at which others reach it.

@@ -331,7 +331,7 @@ func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.localStats, Stats: m.stats,
 		HealthThresholds: api.HealthThresholds{LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing)},
 	})
-	m.serve(ctx, "api", ln, a.Server(m.trust.apiSource))
+	m.serve(ctx, "api", ln, a.HTTPServer(m.trust.apiSource))
 	m.components.Start(ctx, "api access", a.Run)
 }
 

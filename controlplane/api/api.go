@@ -1,21 +1,19 @@
 // Package api implements the public HTTP API under /v1, used by fleetctl, the console, customers, nodes and members.
 //
-// It authenticates callers, authorizes them by permission and duty, enforces input limits and reports errors as RFC
-// 9457 problems. Mutations are proposed to Raft, and followers forward them to the leader. Stale reads, event queries
-// and node polls keep working without a leader.
+// Each file declares the operations on a resource and implements their handlers. Package server does the rest:
+// authentication, authorization, limits and forwarding to the leader. Mutations are proposed to Raft. Stale reads,
+// event queries and node polls keep working without a leader.
 package api
 
 import (
 	"context"
-	"crypto/tls"
+	"crypto/rand"
 	"crypto/x509"
+	"encoding/hex"
 	"net/http"
-	"sync"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
-
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
@@ -28,36 +26,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/sample"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/tls/mtls"
 )
-
-// Consensus is the API's interface to Raft.
-type Consensus interface {
-	// Propose commits a command. It returns ErrUnavailable on a follower.
-	Propose(ctx context.Context, h command.Header, b command.Body) (any, error)
-	// ReadIndex blocks until the local state includes everything committed before the call.
-	ReadIndex(ctx context.Context) (uint64, error)
-	// WaitCaughtUp blocks until the leader has applied everything committed before its term. It is cheap afterwards.
-	WaitCaughtUp(ctx context.Context) error
-	// Leader returns the leader's ID and whether it is this member.
-	Leader() (id fleet.MemberID, self bool)
-	// Status returns the current Raft term and index.
-	Status() (term, index uint64)
-	// Suffrage returns the role of each member in the Raft configuration.
-	Suffrage() (map[fleet.MemberID]string, error)
-	// Admit adds a nonvoter unless known returns an error. Remove removes a member from Raft after retire has removed
-	// it from the state. The two are mutually exclusive.
-	Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error
-	Remove(ctx context.Context, id fleet.MemberID, retire func() error) error
-	// TransferLeadership transfers leadership to the given voter, or to any voter if to is empty.
-	TransferLeadership(ctx context.Context, to fleet.MemberID) error
-}
 
 // Options configures the API.
 type Options struct {
 	Member    fleet.MemberID
 	State     *state.Store
-	Consensus Consensus
+	Consensus server.Consensus
 	// Keys and Library are nil on a member without the KEK.
 	Keys    *keys.Keys
 	Library *blobs.Library
@@ -114,100 +89,76 @@ type Options struct {
 	// ReservedNames are the operator's domains. Tenants cannot add them or their subdomains.
 	ReservedNames []fleet.HostName
 	// Callers limits the requests of each caller.
-	Callers CallerLimits
+	Callers server.Limits
 	// Scratch is the directory for snapshot uploads. It defaults to the system's temporary directory.
 	Scratch   string
 	Telemetry *observability.Telemetry
 	Now       func() time.Time
 }
 
-// Connection and request limits. Event streams extend the write timeout as they progress.
-const (
-	headerTimeout = 10 * time.Second
-	bodyTimeout   = 10 * time.Second
-	idleTimeout   = 2 * time.Minute
-	writeTimeout  = 2 * time.Minute
-	maxHeader     = 32 << 10
-	// maxBody is the maximum size of a request body in bytes.
-	maxBody = 1 << 20
-)
-
 // API serves the public API on a member.
 type API struct {
-	o               Options
-	huma            huma.API
-	mux             *http.ServeMux
-	ops             map[string]operation // keyed by mux pattern
-	metrics         metrics
-	authLimiter     *authLimiter
-	callerLimiter   *callerLimiter
-	nodeLimiter     *nodeLimiter
-	blockingLimiter *blockingLimiter
-	streams         *streamRegistry
-	// sessions tracks the reads to cancel when their token is revoked.
-	sessions   *sessions
+	*server.Server
+	o          Options
+	streams    *streamRegistry
 	tokenUsage *tokenUsage
 	// settleTimeout limits the wait for other members to confirm a revocation.
 	settleTimeout time.Duration
-	// bodyTimeout limits the time to receive a request body.
-	bodyTimeout time.Duration
 }
 
 // New returns an API with all operations registered.
 func New(o Options) *API {
-	a := newAPI(o)
-	spec := sync.OnceValues(a.document)
-	a.route(operation{id: "openapi", method: http.MethodGet, path: "/v1/openapi.json", scope: public, permission: fleet.PermPublic, duty: fleet.DutyConsole}.locally(), func(w http.ResponseWriter, r *http.Request) {
-		b, err := spec()
-		if err != nil {
-			writeProblem(w, problem(err, callerOf(r.Context())))
-			return
-		}
-		w.Header().Set("Content-Type", "application/openapi+json")
-		_, _ = w.Write(b) // fails only if the client disconnected
+	a := &API{
+		o: o, streams: newStreamRegistry(), tokenUsage: &tokenUsage{seen: map[fleet.TokenID]time.Time{}},
+		settleTimeout: settleTimeout,
+	}
+	a.Server = server.New(server.Options{
+		Member: o.Member, State: o.State, Consensus: o.Consensus, OwnStats: o.OwnStats,
+		Forward: o.Forward, ForwardBlocking: o.ForwardBlocking, ClientCAs: o.ClientCAs, Limits: o.Callers,
+		TokenUsed: a.tokenUsage.record, Replay: a.restore, Telemetry: o.Telemetry, Now: o.Now,
 	})
-	a.registerDocs(sync.OnceValues(a.docs))
+	a.o.Consensus = a.Consensus()
+	a.registerCluster()
+	a.registerSnapshots()
+	a.registerBackups()
+	a.registerDrills()
+	a.registerMembers()
+	a.registerTenants()
+	a.registerHosts()
+	a.registerCerts()
+	a.registerOrigins()
+	a.registerRules()
+	a.registerNodes()
+	a.registerNodeUnlock()
+	a.registerEvents()
+	a.registerEdge()
+	a.registerAudit()
+	a.registerSettle()
+	a.registerZone()
+	a.registerCertBudget()
+	a.registerUsers()
+	a.registerApprovals()
+	a.registerManagedRules()
+	a.registerNodeReleases()
+	a.registerNodeRollouts()
+	a.registerIncidents()
+	a.registerIntegrations()
+	a.registerDocs()
 	return a
 }
 
-func newAPI(o Options) *API {
-	if o.ForwardBlocking == nil {
-		o.ForwardBlocking = o.Forward
-	}
-	a := &API{o: o, mux: http.NewServeMux(), ops: map[string]operation{}, authLimiter: newAuthLimiter(), callerLimiter: newCallerLimiter(o.Callers), nodeLimiter: newNodeLimiter(o.Callers.Nodes), blockingLimiter: newBlockingLimiter(), metrics: newMetrics(o.Telemetry), streams: newStreamRegistry(), sessions: newSessions(), tokenUsage: &tokenUsage{seen: map[fleet.TokenID]time.Time{}}, settleTimeout: settleTimeout, bodyTimeout: bodyTimeout}
-	if o.Consensus != nil {
-		a.o.Consensus = trackedConsensus{o.Consensus, a.checkTokenActive}
-	}
-	a.huma = humago.New(a.mux, humaConfig())
-	for _, register := range []func(){
-		a.registerCluster, a.registerSnapshots, a.registerBackups, a.registerDrills, a.registerMembers, a.registerTenants, a.registerHosts, a.registerCerts, a.registerOrigins, a.registerRules, a.registerNodes, a.registerNodeUnlock, a.registerEvents, a.registerEdge, a.registerAudit,
-		a.registerSettle, a.registerZone, a.registerCertBudget, a.registerUsers, a.registerApprovals, a.registerManagedRules, a.registerNodeReleases, a.registerNodeRollouts, a.registerIncidents, a.registerIntegrations,
-	} {
-		register()
-	}
-	// huma registers these schemas for its own errors, which transformError replaces.
-	delete(a.huma.OpenAPI().Components.Schemas.Map(), "ErrorModel")
-	delete(a.huma.OpenAPI().Components.Schemas.Map(), "ErrorDetail")
-	return a
+func (a *API) view() *state.View { return a.o.State.Read() }
+
+// propose commits a command as the caller and returns the resulting object, if it is a T.
+func propose[T any](ctx context.Context, a *API, b command.Body) (T, error) {
+	obj, err := a.Propose(ctx, b)
+	t, _ := obj.(T)
+	return t, err
 }
 
-// route adds an endpoint that is omitted from the OpenAPI document.
-func (a *API) route(op operation, h http.HandlerFunc) {
-	a.ops[op.pattern()] = op
-	a.mux.HandleFunc(op.pattern(), h)
-}
-
-// Server returns an HTTP server that presents the certificate from source and verifies optional client certificates
-// against ClientCAs. Its Shutdown ends event streams and blocking queries immediately.
-func (a *API) Server(source *mtls.Source) *http.Server {
-	s := &http.Server{
-		Handler: a, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, WriteTimeout: writeTimeout, MaxHeaderBytes: maxHeader,
-		TLSConfig: &tls.Config{
-			MinVersion: tls.VersionTLS13, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: a.o.ClientCAs,
-			SessionTicketsDisabled: true, // verify the client certificate on every connection
-			GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return source.Certificate(), nil },
-		},
-	}
-	s.RegisterOnShutdown(a.streams.stop)
-	return s
+// newID returns a random ID with the given prefix.
+func newID(prefix string) string {
+	b := make([]byte, 8)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
+	return prefix + "-" + hex.EncodeToString(b)
 }

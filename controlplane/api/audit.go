@@ -13,26 +13,50 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// typeNDJSON is the media type of newline-delimited JSON.
-const typeNDJSON = "application/x-ndjson"
-
 func (a *API) registerAudit() {
-	handle(a, op("audit-list", http.MethodGet, "/v1/audit", "List audit entries. A tenant token sees only its tenant's entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditList)
-	handle(a, op("audit-export", http.MethodGet, "/v1/audit/export", "Export one part of the audit log for offline verification. A tenant token gets only its tenant's entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditExport)
-	handle(a, op("audit-key", http.MethodGet, "/v1/audit/key", "Get the public key that verifies audit exports", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditKey)
-	handle(a, op("audit-inventory", http.MethodGet, "/v1/cluster/audit/inventory", "List the audit segments stored on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegmentList)
-	handle(a, op("audit-segment", http.MethodGet, "/v1/cluster/audit/segments/{digest}", "Download an audit segment from this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegment)
-	for path, kind := range map[string]string{"/v1/audit/export": typeNDJSON, "/v1/cluster/audit/segments/{digest}": typeNDJSON} {
-		schema := &huma.Schema{Type: huma.TypeString, Format: "binary"}
-		a.huma.OpenAPI().Paths[path].Get.Responses["200"].Content = map[string]*huma.MediaType{kind: {Schema: schema}}
-	}
+	server.Handle(a.Server, server.Operation{
+		ID: "audit-list", Tag: tagAudit,
+		Method: http.MethodGet, Path: "/v1/audit",
+		Scope: server.AnyToken, Permission: fleet.PermAuditRead, Duty: fleet.DutyConsole,
+		Watch:       []state.Table{state.Audit},
+		Summary:     "List audit entries",
+		Description: "A tenant token sees only its tenant's entries.",
+	}, a.auditList)
+	server.Handle(a.Server, server.Operation{
+		ID: "audit-export", Tag: tagAudit,
+		Method: http.MethodGet, Path: "/v1/audit/export",
+		Scope: server.AnyToken, Permission: fleet.PermAuditRead, Duty: fleet.DutyConsole,
+		ResponseTypes: []string{typeNDJSON},
+		Summary:       "Export one part of the audit log for offline verification",
+		Description:   "A tenant token gets only its tenant's entries.",
+	}, a.auditExport)
+	server.Handle(a.Server, server.Operation{
+		ID: "audit-key", Tag: tagAudit,
+		Method: http.MethodGet, Path: "/v1/audit/key",
+		Scope: server.AnyToken, Permission: fleet.PermAuditRead, Duty: fleet.DutyConsole,
+		Summary: "Get the public key that verifies audit exports",
+	}, a.auditKey)
+	server.Handle(a.Server, server.Operation{
+		ID: "audit-inventory", Tag: tagAudit,
+		Method: http.MethodGet, Path: "/v1/cluster/audit/inventory",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal,
+		Summary: "List the audit segments stored on this member",
+	}, a.auditSegmentList)
+	server.Handle(a.Server, server.Operation{
+		ID: "audit-segment", Tag: tagAudit,
+		Method: http.MethodGet, Path: "/v1/cluster/audit/segments/{digest}",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal, ResponseTypes: []string{typeNDJSON},
+		Summary: "Download an audit segment from this member",
+	}, a.auditSegment)
 }
 
 // AuditQuery filters the audit log.
@@ -71,7 +95,7 @@ func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[apiv1.Page[f
 		out.Items = []fleet.AuditEntry{}
 	}
 	if p.Next > 0 {
-		out.Next = itoa(p.Next)
+		out.Next = strconv.FormatUint(p.Next, 10)
 	}
 	return &Body[apiv1.Page[fleet.AuditEntry]]{Body: out}, nil
 }
@@ -79,7 +103,7 @@ func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[apiv1.Page[f
 // tenantFilter returns the tenant to filter by. A tenant token is confined to its tenant. An operator gets the
 // requested tenant, where empty means all.
 func tenantFilter(ctx context.Context, requested string) (fleet.TenantID, error) {
-	own := callerOf(ctx).token.Tenant
+	own := server.CallerOf(ctx).Token.Tenant
 	if own != "" && requested != "" && fleet.TenantID(requested) != own {
 		return "", fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", requested)
 	}

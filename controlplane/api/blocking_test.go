@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 )
 
@@ -171,7 +172,7 @@ func TestBlocking_Limits(t *testing.T) {
 	f := open(t, 2)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	at := f.at(0, red).call("GET", "/v1/tenants/red", nil).want(200).index()
-	f.members[0].api.LimitBlocking(3, 2)
+	f.members[0].api.SetLimits(server.Limits{Blocking: 3, BlockingPerCaller: 2})
 	path := "/v1/tenants/red?consistency=stale"
 	first := f.at(0, red).startBlocking(0, 1, path, at)
 	second := f.at(0, red).startBlocking(0, 2, path, at)

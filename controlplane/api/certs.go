@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -21,12 +22,53 @@ import (
 
 func (a *API) registerCerts() {
 	const path = "/v1/tenants/{tenant}/hosts/{host}/certificate"
-	handle(a, op("cert-list", http.MethodGet, "/v1/certs", "List certificates by expiry, soonest first. A tenant token sees only its tenant's certificates", anyToken, fleet.PermHostsRead, fleet.DutyConsole), a.certList)
-	handle(a, op("host-certificate", http.MethodGet, path, "Get a host's certificate and its deployment status", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.certShow)
-	handle(a, op("cert-renew", http.MethodPost, path+"/renew", "Renew a host's certificate now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRenew).withStatus(http.StatusOK), a.certRenew)
-	handle(a, op("cert-upload", http.MethodPost, path, "Upload a certificate, chain and private key to replace a host's certificate", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateUpload).withStatus(http.StatusOK), a.certUpload)
-	handle(a, op("cert-remove", http.MethodPost, path+"/remove", "Remove an uploaded certificate and resume automatic issuance where it is enabled", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRemove).withStatus(http.StatusOK), a.certRemove)
-	handle(a, op("cert-revoke", http.MethodPost, path+"/revoke", "Replace a host's certificate, then revoke the old certificate at its CA", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRevoke).withStatus(http.StatusOK), a.certRevoke)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-list", Tag: tagCertificates,
+		Method: http.MethodGet, Path: "/v1/certs",
+		Scope: server.AnyToken, Permission: fleet.PermHostsRead, Duty: fleet.DutyConsole,
+		Watch: []state.Table{
+			state.Hosts, state.Certificates, state.Orders, state.Revocations, state.Nodes, state.Manifests,
+		},
+		Summary:     "List certificates by expiry, soonest first",
+		Description: "A tenant token sees only its tenant's certificates.",
+	}, a.certList)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-certificate", Tag: tagCertificates,
+		Method: http.MethodGet, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermHostsRead, Duty: fleet.DutyConsole,
+		Watch: []state.Table{
+			state.Hosts, state.Certificates, state.Orders, state.Revocations, state.Nodes, state.Manifests,
+		},
+		Summary: "Get a host's certificate and its deployment status",
+	}, a.certShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-renew", Tag: tagCertificates,
+		Method: http.MethodPost, Path: path + "/renew",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeCertificateRenew, Status: http.StatusOK,
+		Summary: "Renew a host's certificate now",
+	}, a.certRenew)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-upload", Tag: tagCertificates,
+		Method: http.MethodPost, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeCertificateUpload, Status: http.StatusOK,
+		Summary: "Upload a certificate, chain and private key to replace a host's certificate",
+	}, a.certUpload)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-remove", Tag: tagCertificates,
+		Method: http.MethodPost, Path: path + "/remove",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeCertificateRemove, Status: http.StatusOK,
+		Summary: "Remove an uploaded certificate and resume automatic issuance where it is enabled",
+	}, a.certRemove)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-revoke", Tag: tagCertificates,
+		Method: http.MethodPost, Path: path + "/revoke",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeCertificateRevoke, Status: http.StatusOK,
+		Summary: "Replace a host's certificate, then revoke the old certificate at its CA",
+	}, a.certRevoke)
 }
 
 // CertListQuery filters the certificate list.
@@ -218,8 +260,8 @@ func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[apiv1.
 	if err != nil {
 		return nil, err
 	}
-	if callerOf(ctx).reason == "" {
-		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name, headerReason)
+	if server.CallerOf(ctx).Reason == "" {
+		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name, server.HeaderReason)
 	}
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRevoke{
 		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation, Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Immediate,
@@ -246,7 +288,7 @@ func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[apiv1.
 		return nil, err
 	}
 	defer clear(u.Key)
-	return a.certView(retryOnConflict(ctx, func() (fleet.Certificate, error) {
+	return a.certView(server.RetryOnConflict(ctx, func() (fleet.Certificate, error) {
 		before, _ := a.view().Certificate(h.Name)
 		generation := before.Generation + 1
 		encrypted, err := a.o.Keys.Sealer.Seal(u.Key, keyring.CertKeyAAD(h.Tenant, h.Name, u.SPKI, generation))
@@ -261,7 +303,13 @@ func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[apiv1.
 }
 
 func (a *API) registerCertBudget() {
-	handle(a, op("cert-budget", http.MethodGet, "/v1/certs/budget", "Get the usage of certificate authority rate limits", operators, fleet.PermHostsRead, fleet.DutyOperating).leaderFirst(), a.certBudget)
+	server.Handle(a.Server, server.Operation{
+		ID: "cert-budget", Tag: tagCertificates,
+		Method: http.MethodGet, Path: "/v1/certs/budget",
+		Scope: server.Operators, Permission: fleet.PermHostsRead, Duty: fleet.DutyOperating,
+		Routing: server.RouteLeaderFirst,
+		Summary: "Get the usage of certificate authority rate limits",
+	}, a.certBudget)
 }
 
 func (a *API) certBudget(context.Context, *ReadQuery) (*Body[apiv1.CertBudget], error) {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -27,13 +28,56 @@ const (
 )
 
 func (a *API) registerCluster() {
-	handle(a, op("cluster-status", http.MethodGet, "/v1/cluster", "Get the cluster status as seen by the responding member", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.clusterStatus)
-	handle(a, op("cluster-checks", http.MethodGet, "/v1/cluster/checks", "Check DNS delegation, ports, clocks, disk, KEK and sandbox", operators, fleet.PermClusterRead, fleet.DutyEnvironment).locally(), a.clusterChecks)
-	handle(a, op("cluster-join", http.MethodPost, "/v1/cluster/join", "Exchange a member join token for an identity", public, fleet.PermPublic, fleet.DutyCloud).changes(command.TypeMemberJoin), a.memberJoin)
-	handle(a, op("cluster-announce", http.MethodPost, "/v1/cluster/announce", "Announce a member's addresses and add it to the Raft configuration", membersOnly, fleet.PermMember, fleet.DutyCloud).changes(command.TypeMemberPut).withStatus(http.StatusOK), a.memberAnnounce)
-	handle(a, op("cluster-member-remove", http.MethodDelete, "/v1/cluster/members/{id}", "Remove a member permanently. A leader transfers leadership first", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeMemberRetire), a.memberRemove)
-	handle(a, op("join-token-create", http.MethodPost, "/v1/join-tokens", "Create a single-use join token for a node or member", operators, fleet.PermNodesEnroll, fleet.DutyOperating).changes(command.TypeJoinTokenPut), a.joinTokenCreate)
-	handle(a, op("whoami", http.MethodGet, "/v1/whoami", "Get the caller's token and permissions", anyToken, fleet.PermSelf, fleet.DutyConsole), a.whoami)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-status", Tag: tagCluster,
+		Method: http.MethodGet, Path: "/v1/cluster",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyOperating,
+		Routing: server.RouteLocal,
+		Summary: "Get the cluster status as seen by the responding member",
+	}, a.clusterStatus)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-checks", Tag: tagCluster,
+		Method: http.MethodGet, Path: "/v1/cluster/checks",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyEnvironment,
+		Routing: server.RouteLocal,
+		Summary: "Check DNS delegation, ports, clocks, disk, KEK and sandbox",
+	}, a.clusterChecks)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-join", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/join",
+		Scope: server.Public, Permission: fleet.PermPublic, Duty: fleet.DutyCloud,
+		Audit: command.TypeMemberJoin, Internal: true,
+		Summary: "Exchange a member join token for an identity",
+	}, a.memberJoin)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-announce", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/announce",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Audit: command.TypeMemberPut, Status: http.StatusOK,
+		Summary: "Announce a member's addresses and add it to the Raft configuration",
+	}, a.memberAnnounce)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-member-remove", Tag: tagCluster,
+		Method: http.MethodDelete, Path: "/v1/cluster/members/{id}",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyOperating,
+		Audit:       command.TypeMemberRetire,
+		Approval:    server.Always,
+		Summary:     "Remove a member permanently",
+		Description: "A leader transfers leadership first.",
+	}, a.memberRemove)
+	server.Handle(a.Server, server.Operation{
+		ID: "join-token-create", Tag: tagNodes,
+		Method: http.MethodPost, Path: "/v1/join-tokens",
+		Scope: server.Operators, Permission: fleet.PermNodesEnroll, Duty: fleet.DutyOperating,
+		Audit:   command.TypeJoinTokenPut,
+		Summary: "Create a single-use join token for a node or member",
+	}, a.joinTokenCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "whoami", Tag: tagTokens,
+		Method: http.MethodGet, Path: "/v1/whoami",
+		Scope: server.AnyToken, Permission: fleet.PermSelf, Duty: fleet.DutyConsole,
+		Summary: "Get the caller's token and permissions",
+	}, a.whoami)
 	a.registerKEK()
 }
 
@@ -70,8 +114,8 @@ func (a *API) clusterChecks(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page
 }
 
 func (a *API) whoami(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Whoami], error) {
-	t := callerOf(ctx).token
-	w := apiv1.Whoami{Token: t, Party: t.Party(), Permissions: a.permissions(t).List()}
+	t := server.CallerOf(ctx).Token
+	w := apiv1.Whoami{Token: t, Party: t.Party(), Permissions: a.view().TokenPermissions(t).List()}
 	if u, ok := a.view().User(t.Owner); ok {
 		w.User = &u
 	}
@@ -94,7 +138,7 @@ func (a *API) joinTokenCreate(ctx context.Context, in *Input[apiv1.JoinTokenCrea
 	t := fleet.JoinToken{ID: fleet.TokenID(newID("join")), Kind: in.Body.Kind, ExpiresAt: a.o.Now().UTC().Add(ttl)}
 	prefix := memberTokenPrefix
 	if t.Kind == fleet.JoinMember {
-		if err := a.require(callerOf(ctx).token, fleet.PermClusterOperate); err != nil {
+		if err := a.Require(server.CallerOf(ctx).Token, fleet.PermClusterOperate); err != nil {
 			return nil, err
 		}
 	}
@@ -128,13 +172,13 @@ func orDefault[T ~string](v, def T) T {
 // checkJoinToken verifies a join token. The authoritative check for reuse and expiry happens when the token is
 // consumed.
 func (a *API) checkJoinToken(token, prefix string, kind fleet.JoinKind, source string) (fleet.JoinTokenRecord, error) {
-	if err := a.authLimiter.check(source, a.o.Now()); err != nil {
+	if err := a.CheckAuthLimit(source); err != nil {
 		return fleet.JoinTokenRecord{}, err
 	}
 	parts := strings.Split(strings.TrimSpace(token), ".")
 	if len(parts) == 4 && parts[0] == prefix {
 		rec, ok := a.view().JoinToken(fleet.TokenID(parts[1]))
-		if secretMatches(rec.Hash, parts[2]) && ok && rec.Kind == kind {
+		if server.SecretMatches(rec.Hash, parts[2]) && ok && rec.Kind == kind {
 			if rec.UsedBy != "" {
 				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s was already used: a token admits one %s; ask an operator for a new one", rec.ID, kind)
 			}
@@ -144,7 +188,7 @@ func (a *API) checkJoinToken(token, prefix string, kind fleet.JoinKind, source s
 			return rec, nil
 		}
 	}
-	_ = a.authLimiter.recordFailure(source, "", a.o.Now()) // no API token is involved
+	a.CountAuthFailure(source)
 	return fleet.JoinTokenRecord{}, fleet.NewError(fleet.ErrUnauthenticated, "token", "the join token is not a %s join token of this cluster: ask an operator for a new one", kind)
 }
 
@@ -158,8 +202,8 @@ func (a *API) checkClock(sent time.Time) error {
 }
 
 func (a *API) memberJoin(ctx context.Context, in *Input[apiv1.MemberJoin]) (*Body[apiv1.MemberJoined], error) {
-	c := callerOf(ctx)
-	rec, err := a.checkJoinToken(in.Body.Token, memberTokenPrefix, fleet.JoinMember, c.source)
+	c := server.CallerOf(ctx)
+	rec, err := a.checkJoinToken(in.Body.Token, memberTokenPrefix, fleet.JoinMember, c.Source)
 	if err != nil {
 		return nil, err
 	}
@@ -245,7 +289,7 @@ func checkMember(m fleet.Member) error {
 
 func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Body[Empty], error) {
 	m := in.Body
-	if m.ID != callerOf(ctx).member {
+	if m.ID != server.CallerOf(ctx).Member {
 		return nil, fleet.NewError(fleet.ErrDenied, "id", "a member can only announce itself")
 	}
 	if err := checkMember(m); err != nil {
@@ -295,9 +339,27 @@ type HealthThresholds struct {
 const statsTimeout = time.Second
 
 func (a *API) registerMembers() {
-	handle(a, op("cluster-members", http.MethodGet, "/v1/cluster/members", "List cluster members and their health", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.memberList)
-	handle(a, op("cluster-member-stats", http.MethodGet, "/v1/cluster/stats", "Get the Raft status of the responding member", membersOnly, fleet.PermMember, fleet.DutyOperating).locally(), a.memberStats)
-	handle(a, op("cluster-transfer-leader", http.MethodPost, "/v1/cluster/transfer-leader", "Transfer leadership to another voter without failing requests", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeLeaderTransfer).withoutIdempotencyKey().withStatus(http.StatusOK), a.leaderTransfer)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-members", Tag: tagCluster,
+		Method: http.MethodGet, Path: "/v1/cluster/members",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyOperating,
+		Routing: server.RouteLocal,
+		Summary: "List cluster members and their health",
+	}, a.memberList)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-member-stats", Tag: tagCluster,
+		Method: http.MethodGet, Path: "/v1/cluster/stats",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyOperating,
+		Routing: server.RouteLocal,
+		Summary: "Get the Raft status of the responding member",
+	}, a.memberStats)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-transfer-leader", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/transfer-leader",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyOperating,
+		Audit: command.TypeLeaderTransfer, NoIdempotencyKey: true, Status: http.StatusOK,
+		Summary: "Transfer leadership to another voter without failing requests",
+	}, a.leaderTransfer)
 }
 
 // leaderTransfer runs on the leader. It commits the audit entry before transferring leadership.
@@ -308,7 +370,7 @@ func (a *API) leaderTransfer(ctx context.Context, in *Input[apiv1.LeaderTransfer
 			return nil, err
 		}
 	}
-	h := a.header(ctx)
+	h := a.CommandHeader(ctx)
 	h.Reason = cmp.Or(in.Body.Reason, h.Reason)
 	if to != from {
 		if _, err := a.o.Consensus.Propose(ctx, h, command.LeaderTransfer{From: from, To: to}); err != nil {
@@ -318,7 +380,7 @@ func (a *API) leaderTransfer(ctx context.Context, in *Input[apiv1.LeaderTransfer
 			return nil, err
 		}
 	}
-	leader, _ := a.leader(ctx, true)
+	leader, _ := a.Leader(ctx, true)
 	if leader == "" {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "", "member %s stepped down, but the new leader is not known yet: see 'fleetctl cluster status'", from)
 	}
@@ -425,7 +487,7 @@ func (a *API) memberRemove(ctx context.Context, in *IDPath) (*Body[Empty], error
 		if err := a.o.Consensus.TransferLeadership(ctx, ""); err != nil {
 			return nil, err
 		}
-		return nil, notLeader("member %s stepped down so that it can be removed: try again", id)
+		return nil, server.NotLeader("member %s stepped down so that it can be removed: try again", id)
 	}
 	retired := false
 	err := a.o.Consensus.Remove(ctx, id, func() error {

@@ -1,140 +1,79 @@
 package api
 
 import (
-	"bytes"
-	"cmp"
-	_ "embed"
-	"fmt"
-	"html/template"
-	"maps"
+	"crypto/sha256"
+	"encoding/base64"
 	"net/http"
-	"slices"
-	"strings"
+	"net/http/httptest"
+	"regexp"
+	"sync"
 
-	"github.com/danielgtaylor/huma/v2"
+	"github.com/swaggest/swgui"
+	"github.com/swaggest/swgui/v5emb"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// docsPage is the template for /docs, a self-contained page without scripts.
-//
-//go:embed docs.html
-var docsPage string
+const (
+	documentPath = "/v1/openapi.json"
+	docsPath     = "/docs"
+)
 
-// docsPolicy is the page's Content-Security-Policy. It allows only inline styles.
-const docsPolicy = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-
-// registerDocs serves the HTML API reference. Like the OpenAPI document, it needs no token.
-func (a *API) registerDocs(page func() ([]byte, error)) {
-	op := operation{id: "docs", method: http.MethodGet, path: "/docs", scope: public, permission: fleet.PermPublic, duty: fleet.DutyConsole}.locally()
-	a.route(op, func(w http.ResponseWriter, r *http.Request) {
-		b, err := page()
+// registerDocs serves the OpenAPI document and the API reference. They need neither a token nor a leader.
+func (a *API) registerDocs() {
+	route := func(id, path string, h http.HandlerFunc) {
+		a.Route(server.Operation{
+			ID: id, Method: http.MethodGet, Path: path, Routing: server.RouteLocal,
+			Scope: server.Public, Permission: fleet.PermPublic, Duty: fleet.DutyConsole,
+		}, h)
+	}
+	document := sync.OnceValues(OpenAPI)
+	route("openapi", documentPath, func(w http.ResponseWriter, r *http.Request) {
+		b, err := document()
 		if err != nil {
-			writeProblem(w, problem(err, callerOf(r.Context())))
+			server.WriteError(r.Context(), w, err)
 			return
 		}
-		h := w.Header()
-		h.Set("Content-Type", "text/html; charset=utf-8")
-		h.Set("Content-Security-Policy", docsPolicy)
-		h.Set("Referrer-Policy", "no-referrer")
+		w.Header().Set("Content-Type", "application/openapi+json")
 		_, _ = w.Write(b) // fails only if the client disconnected
 	})
+	ui := swaggerUI()
+	route("docs", docsPath, ui)
+	route("docs-asset", docsPath+"/{file}", ui)
 }
 
-// docOperation is the template data for an operation.
-type docOperation struct {
-	Method, Path string
-	*huma.Operation
-	Body      string
-	Responses []docResponse
-}
-
-type docResponse struct{ Status, Description, Body string }
-
-type docSchema struct {
-	Name       string
-	Properties []docProperty
-}
-
-type docProperty struct {
-	Name, Type, Description string
-	Required                bool
-}
-
-// docs renders the OpenAPI document as HTML.
-func (a *API) docs() ([]byte, error) {
-	t, err := template.New("docs").Parse(docsPage)
-	if err != nil {
-		return nil, fmt.Errorf("parse API reference template: %w", err)
-	}
-	doc := a.huma.OpenAPI()
-	var ops []docOperation
-	for path, item := range doc.Paths {
-		for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete} {
-			if o := operationOf(item, method); o != nil && o.Method == method {
-				ops = append(ops, describeOperation(method, path, o))
-			}
-		}
-	}
-	slices.SortFunc(ops, func(x, y docOperation) int {
-		return cmp.Or(cmp.Compare(x.Path, y.Path), cmp.Compare(x.Method, y.Method))
+// swaggerUI returns a handler for Swagger UI and its assets, which are embedded in the binary.
+func swaggerUI() http.HandlerFunc {
+	ui := v5emb.NewHandlerWithConfig(swgui.Config{
+		Title: "Edgefleet API", SwaggerJSON: documentPath, BasePath: docsPath,
+		SettingsUI: map[string]string{ // values are JavaScript
+			"layout":                   `"BaseLayout"`,
+			"docExpansion":             `"none"`,
+			"defaultModelsExpandDepth": "0",
+			"validatorUrl":             "null", // the validator badge is an external request
+		},
 	})
-	var schemas []docSchema
-	all := doc.Components.Schemas.Map()
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		schemas = append(schemas, describeSchema(name, all[name]))
+	page := httptest.NewRecorder()
+	ui.ServeHTTP(page, httptest.NewRequest(http.MethodGet, docsPath, nil))
+	policy := contentSecurityPolicy(page.Body.Bytes())
+	return func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Security-Policy", policy)
+		w.Header().Set("Referrer-Policy", "no-referrer")
+		ui.ServeHTTP(w, r)
 	}
-	var b bytes.Buffer
-	err = t.Execute(&b, map[string]any{"Info": doc.Info, "Operations": ops, "Schemas": schemas})
-	return b.Bytes(), err
 }
 
-func describeOperation(method, path string, o *huma.Operation) docOperation {
-	out := docOperation{Method: method, Path: path, Operation: o}
-	if o.RequestBody != nil {
-		out.Body = bodyOf(o.RequestBody.Content)
-	}
-	for _, status := range slices.Sorted(maps.Keys(o.Responses)) {
-		r := o.Responses[status]
-		out.Responses = append(out.Responses, docResponse{status, r.Description, bodyOf(r.Content)})
-	}
-	return out
-}
-
-// bodyOf returns the type name of a request or response body.
-func bodyOf(content map[string]*huma.MediaType) string {
-	kinds := slices.Sorted(maps.Keys(content))
-	if len(kinds) == 0 {
-		return ""
-	}
-	if s := content[kinds[0]].Schema; s != nil {
-		return typeOf(s)
-	}
-	return kinds[0]
-}
-
-func describeSchema(name string, s *huma.Schema) docSchema {
-	out := docSchema{Name: name}
-	for _, p := range slices.Sorted(maps.Keys(s.Properties)) {
-		of := s.Properties[p]
-		out.Properties = append(out.Properties, docProperty{p, typeOf(of), of.Description, slices.Contains(s.Required, p)})
-	}
-	return out
-}
-
-// typeOf returns a one-line description of a schema.
-func typeOf(s *huma.Schema) string {
-	switch {
-	case s.Ref != "":
-		return s.Ref[strings.LastIndex(s.Ref, "/")+1:]
-	case s.Type == huma.TypeArray && s.Items != nil:
-		return "list of " + typeOf(s.Items)
-	case len(s.Enum) > 0:
-		var words []string
-		for _, e := range s.Enum {
-			words = append(words, fmt.Sprint(e))
+// contentSecurityPolicy returns a policy that allows only this origin and the page's own inline scripts and styles.
+func contentSecurityPolicy(page []byte) string {
+	sources := func(element string) string {
+		list := "'self'"
+		for _, m := range regexp.MustCompile(`(?s)<`+element+`>(.*?)</`+element+`>`).FindAllSubmatch(page, -1) {
+			sum := sha256.Sum256(m[1])
+			list += " 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
 		}
-		return strings.Join(words, " | ")
+		return list
 	}
-	return strings.TrimSpace(s.Type + " " + s.Format)
+	return "default-src 'none'; script-src " + sources("script") + "; style-src " + sources("style") +
+		"; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 }

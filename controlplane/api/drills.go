@@ -10,6 +10,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -18,10 +19,35 @@ import (
 
 func (a *API) registerDrills() {
 	a.registerCrash()
-	handle(a, op("drill-list", http.MethodGet, "/v1/drills", "List drills and their results, oldest first", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillList)
-	handle(a, op("drill-start", http.MethodPost, "/v1/drills", "Start a drill. The leader runs restore drills; the caller runs the other kinds", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeDrillPut), a.drillBegin)
-	handle(a, op("drill-show", http.MethodGet, "/v1/drills/{id}", "Get a drill", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillShow)
-	handle(a, op("drill-update", http.MethodPatch, "/v1/drills/{id}", "Record a drill's marker or result", operators, fleet.PermClusterOperate, fleet.DutyContinuity).withRevision().changes(command.TypeDrillPut), a.drillUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "drill-list", Tag: tagDrills,
+		Method: http.MethodGet, Path: "/v1/drills",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyContinuity,
+		Watch:   []state.Table{state.Drills},
+		Summary: "List drills and their results, oldest first",
+	}, a.drillList)
+	server.Handle(a.Server, server.Operation{
+		ID: "drill-start", Tag: tagDrills,
+		Method: http.MethodPost, Path: "/v1/drills",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		Audit:       command.TypeDrillPut,
+		Summary:     "Start a drill",
+		Description: "The leader runs restore drills; the caller runs the other kinds.",
+	}, a.drillBegin)
+	server.Handle(a.Server, server.Operation{
+		ID: "drill-show", Tag: tagDrills,
+		Method: http.MethodGet, Path: "/v1/drills/{id}",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyContinuity,
+		Watch:   []state.Table{state.Drills},
+		Summary: "Get a drill",
+	}, a.drillShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "drill-update", Tag: tagDrills,
+		Method: http.MethodPatch, Path: "/v1/drills/{id}",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		Conditional: true, Audit: command.TypeDrillPut,
+		Summary: "Record a drill's marker or result",
+	}, a.drillUpdate)
 }
 
 func (a *API) drillList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.Drill]], error) {
@@ -90,7 +116,7 @@ func (a *API) drillUpdate(ctx context.Context, in *DrillUpdateInput) (*Body[flee
 	if d.State != fleet.DrillRunning {
 		d.EndedAt = a.o.Now().UTC()
 	}
-	d, err := propose[fleet.Drill](ctx, a, command.DrillPut{Put: precondition(ctx), Drill: d})
+	d, err := propose[fleet.Drill](ctx, a, command.DrillPut{Put: server.Precondition(ctx), Drill: d})
 	return &Body[fleet.Drill]{Body: d}, err
 }
 
@@ -103,23 +129,31 @@ const (
 
 // registerCrash registers the operation that kills the receiving member.
 func (a *API) registerCrash() {
-	op := op("member-crash", http.MethodPost, "/v1/cluster/members/{id}/crash", "Kill this member's process as part of a drill. Its service manager restarts it", operators, fleet.PermClusterOperate, fleet.DutyContinuity).locally().withStatus(http.StatusOK)
-	handle(a, op, func(ctx context.Context, in *CrashInput) (*huma.StreamResponse, error) {
-		if err := a.checkCrash(ctx, in); err != nil {
-			return nil, err
-		}
+	server.Handle(a.Server, server.Operation{
+		ID: "member-crash", Tag: tagDrills,
+		Method: http.MethodPost, Path: "/v1/cluster/members/{id}/crash",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		Routing: server.RouteLocal, Status: http.StatusOK,
+		Summary:     "Kill this member's process as part of a drill",
+		Description: "Its service manager restarts it.",
+	}, a.memberCrash)
+}
+
+func (a *API) memberCrash(ctx context.Context, in *CrashInput) (*huma.StreamResponse, error) {
+	if err := a.checkCrash(ctx, in); err != nil {
+		return nil, err
+	}
+	if !in.Body.Check {
+		a.o.Telemetry.Logger.WarnContext(ctx, "killing member for drill", "member", a.o.Member, "drill", in.Body.Drill, "actor", server.CallerOf(ctx).Name())
+	}
+	return &huma.StreamResponse{Body: func(hc huma.Context) {
+		_, w := humago.Unwrap(hc)
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = w.Write([]byte("{}\n"))
 		if !in.Body.Check {
-			a.o.Telemetry.Logger.WarnContext(ctx, "killing member for drill", "member", a.o.Member, "drill", in.Body.Drill, "actor", callerOf(ctx).name())
+			a.o.Crash() // the caller may get no response and checks the outcome instead
 		}
-		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			_, w := humago.Unwrap(hc)
-			w.Header().Set("Content-Type", "application/json")
-			_, _ = w.Write([]byte("{}\n"))
-			if !in.Body.Check {
-				a.o.Crash() // the caller may get no response and checks the outcome instead
-			}
-		}}, nil
-	})
+	}}, nil
 }
 
 // CrashInput identifies the member to kill and the drill.

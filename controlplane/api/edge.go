@@ -11,8 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -20,33 +19,51 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-const typeBlob = "application/octet-stream"
-
 // nodeCertLifetime is the lifetime of a node certificate.
 const nodeCertLifetime = 24 * time.Hour
 
 func (a *API) registerEdge() {
-	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).withStatus(http.StatusCreated).withNodeLimit(), a.enroll)
-	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "Renew a node's certificate with a request signed by its current key", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).withStatus(http.StatusOK).withNodeLimit(), a.renew)
-	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "Report a node's status and fetch its manifests", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().withStatus(http.StatusOK).withNodeLimit(), a.poll)
-	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "Report a supervisor's status and fetch its release assignment", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().withStatus(http.StatusOK).withNodeLimit(), a.supervisorPoll)
-	handle(a, op("edge-blob", http.MethodGet, "/v1/edge/blobs/{digest}", "Download a blob", nodesOnly, fleet.PermNode, fleet.DutyRules).locally().withNodeLimit(), a.blob)
-	a.describeBlob("/v1/edge/blobs/{digest}")
-}
-
-// describeBlob documents a binary response with range support in the OpenAPI document.
-func (a *API) describeBlob(path string) {
-	responses := a.huma.OpenAPI().Paths[path].Get.Responses
-	content := map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	responses["200"].Content = content
-	responses["206"] = &huma.Response{Description: http.StatusText(http.StatusPartialContent), Content: content, Headers: responses["200"].Headers}
-	responses["416"] = &huma.Response{Description: http.StatusText(http.StatusRequestedRangeNotSatisfiable), Content: responses["404"].Content}
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-enroll", Tag: tagEdge,
+		Method: http.MethodPost, Path: "/v1/edge/enroll",
+		Scope: server.Public, Permission: fleet.PermPublic, Duty: fleet.DutyOperating,
+		Audit: command.TypeNodeEnroll, Status: http.StatusCreated, NodeLimited: true, Internal: true,
+		Summary: "Exchange a node join token for an identity",
+	}, a.enroll)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-renew", Tag: tagEdge,
+		Method: http.MethodPost, Path: "/v1/edge/renew",
+		Scope: server.Public, Permission: fleet.PermPublic, Duty: fleet.DutyOperating,
+		Audit: command.TypeNodeRotate, Status: http.StatusOK, NodeLimited: true, Internal: true,
+		Summary: "Renew a node's certificate with a request signed by its current key",
+	}, a.renew)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-poll", Tag: tagEdge,
+		Method: http.MethodPost, Path: "/v1/edge/poll",
+		Scope: server.NodesOnly, Permission: fleet.PermNode, Duty: fleet.DutyRules,
+		Routing: server.RouteLeaderFirst, Status: http.StatusOK, NodeLimited: true,
+		Summary: "Report a node's status and fetch its manifests",
+	}, a.poll)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-supervisor-report", Tag: tagEdge,
+		Method: http.MethodPost, Path: "/v1/edge/supervisor",
+		Scope: server.NodesOnly, Permission: fleet.PermNode, Duty: fleet.DutyNodeCode,
+		Routing: server.RouteLeaderFirst, Status: http.StatusOK, NodeLimited: true,
+		Summary: "Report a supervisor's status and fetch its release assignment",
+	}, a.supervisorPoll)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-blob", Tag: tagEdge,
+		Method: http.MethodGet, Path: "/v1/edge/blobs/{digest}",
+		Scope: server.NodesOnly, Permission: fleet.PermNode, Duty: fleet.DutyRules,
+		Routing: server.RouteLocal, NodeLimited: true, ResponseTypes: []string{typeBlob}, Ranges: true,
+		Summary: "Download a blob",
+	}, a.blob)
 }
 
 func (a *API) enroll(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[fleet.EnrollResponse], error) {
-	c := callerOf(ctx)
+	c := server.CallerOf(ctx)
 	b := in.Body
-	rec, usedErr := a.checkJoinToken(b.Token, nodeTokenPrefix, fleet.JoinNode, c.source)
+	rec, usedErr := a.checkJoinToken(b.Token, nodeTokenPrefix, fleet.JoinNode, c.Source)
 	if usedErr != nil && rec.UsedBy == "" {
 		return nil, usedErr
 	}
@@ -126,7 +143,7 @@ func (a *API) enrollResponse(n fleet.Node, cert string) fleet.EnrollResponse {
 }
 
 func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.ManifestSet], error) {
-	id := callerOf(ctx).node
+	id := server.CallerOf(ctx).Node
 	if in.Body.Node != id {
 		return nil, fleet.NewError(fleet.ErrDenied, "node", "node %s can only report for itself", id)
 	}
@@ -143,7 +160,7 @@ func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.Ma
 
 // supervisorPoll serves a supervisor that cannot reach the control plane through its worker.
 func (a *API) supervisorPoll(ctx context.Context, in *Input[fleet.SupervisorReport]) (*Body[fleet.ManifestSet], error) {
-	id := callerOf(ctx).node
+	id := server.CallerOf(ctx).Node
 	if err := in.Body.Validate(); err != nil {
 		return nil, err
 	}
@@ -190,9 +207,7 @@ func (a *API) blob(_ context.Context, in *BlobInput) (*BlobOutput, error) {
 	switch {
 	case !ok: // RFC 9110, section 14.2: an unsupported range is ignored
 	case offset >= len(b):
-		p := newProblem(http.StatusRequestedRangeNotSatisfiable, "invalid", "range", fmt.Sprintf("range %.64q is not within the %d bytes of the blob", in.Range, len(b)))
-		p.header.Set("Content-Range", fmt.Sprintf("bytes */%d", len(b)))
-		return nil, p
+		return nil, server.RangeError(in.Range, len(b))
 	default:
 		out.Status, out.Body = http.StatusPartialContent, b[offset:]
 		out.ContentRange = fmt.Sprintf("bytes %d-%d/%d", offset, len(b)-1, len(b))
@@ -209,7 +224,13 @@ func parseRange(h string) (offset int, ok bool) {
 }
 
 func (a *API) registerNodeUnlock() {
-	handle(a, op("node-unlock", http.MethodPost, "/v1/nodes/{id}/unlock", "Unlock a node after the machine that duplicated its identity is stopped", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeUnlock).withStatus(http.StatusOK), a.nodeUnlock)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-unlock", Tag: tagNodes,
+		Method: http.MethodPost, Path: "/v1/nodes/{id}/unlock",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeNodeUnlock, Status: http.StatusOK,
+		Summary: "Unlock a node after the machine that duplicated its identity is stopped",
+	}, a.nodeUnlock)
 }
 
 // renew renews a node's certificate. The node authenticates with a signature by its current key, because its
@@ -227,15 +248,15 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 	if err != nil {
 		return nil, err
 	}
-	c := callerOf(ctx)
-	c.node = id // authenticated by the proof
+	c := server.CallerOf(ctx)
+	c.Node = id // authenticated by the proof
 	b := command.NodeRotate{ID: id, From: proof.Last, SPKI: proof.Next, NotAfter: notAfter}
-	n, err := propose[fleet.Node](context.WithValue(ctx, callerKey{}, c), a, b)
+	n, err := propose[fleet.Node](server.WithCaller(ctx, c), a, b)
 	if err != nil {
 		return nil, err
 	}
 	if err := n.CheckAccess(); err != nil {
-		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source", c.source, "request_id", c.requestID, "reason", n.Lock.Reason)
+		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source", c.Source, "request_id", c.RequestID, "reason", n.Lock.Reason)
 		return nil, err
 	}
 	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
@@ -243,8 +264,8 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 
 // verifyRenewal checks a renewal's proof, the rate limit and the node's status.
 func (a *API) verifyRenewal(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, error) {
-	c, now := callerOf(ctx), a.o.Now()
-	if err := a.authLimiter.check(c.source, now); err != nil {
+	c, now := server.CallerOf(ctx), a.o.Now()
+	if err := a.CheckAuthLimit(c.Source); err != nil {
 		return mtls.Renewal{}, err
 	}
 	if err := fleet.ValidateID("node", r.Node); err != nil {
@@ -258,7 +279,7 @@ func (a *API) verifyRenewal(ctx context.Context, r fleet.RenewRequest) (mtls.Ren
 	proof, err := mtls.VerifyRenewal(cluster.ID, cluster.NodeCA, r)
 	if err != nil {
 		if errors.Is(err, fleet.ErrUnauthenticated) {
-			_ = a.authLimiter.recordFailure(c.source, "", now) // no API token is involved
+			a.CountAuthFailure(c.Source)
 		}
 		return proof, err
 	}

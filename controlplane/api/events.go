@@ -15,14 +15,27 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *API) registerEvents() {
-	handle(a, op("event-list", http.MethodGet, "/v1/tenants/{tenant}/events", "List attack events, newest first", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventList)
-	handle(a, op("event-show", http.MethodGet, "/v1/tenants/{tenant}/events/{event}", "Get an attack event", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "event-list", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/events",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing: server.RouteLocal,
+		Summary: "List attack events, newest first",
+	}, a.eventList)
+	server.Handle(a.Server, server.Operation{
+		ID: "event-show", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/events/{event}",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing: server.RouteLocal,
+		Summary: "Get an attack event",
+	}, a.eventShow)
 	a.registerTail()
 	a.registerAttacks()
 	a.registerEventPeers()
@@ -70,8 +83,22 @@ func (a *API) eventShow(ctx context.Context, in *EventPath) (*Body[fleet.Event],
 }
 
 func (a *API) registerAttacks() {
-	handle(a, op("attack-list", http.MethodGet, "/v1/tenants/{tenant}/attacks", "List attacks, most recent first. An attack groups hits with the same type, parameter and host that are at most an hour apart", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackList)
-	handle(a, op("attack-show", http.MethodGet, "/v1/tenants/{tenant}/attacks/{attack}", "Get an attack. To get its hits, list events with the attack filter", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "attack-list", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/attacks",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing:     server.RouteLocal,
+		Summary:     "List attacks, most recent first",
+		Description: "An attack groups hits with the same type, parameter and host that are at most an hour apart.",
+	}, a.attackList)
+	server.Handle(a.Server, server.Operation{
+		ID: "attack-show", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/attacks/{attack}",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing:     server.RouteLocal,
+		Summary:     "Get an attack",
+		Description: "To get its hits, list events with the attack filter.",
+	}, a.attackShow)
 }
 
 // AttackQuery filters the attack list.
@@ -104,31 +131,39 @@ func (a *API) attackShow(ctx context.Context, in *AttackPath) (*Body[fleet.Attac
 }
 
 func (a *API) registerEventQueries() {
-	handle(a, op("event-query", http.MethodGet, "/v1/tenants/{tenant}/events:query", "Aggregate attack events", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventQuery)
-	export := operation{
-		longRunning: true,
-		id:          "event-export", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:export", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
-		summary: "Export attack events as NDJSON or CSV, oldest first. An aborted connection means that the export is incomplete",
-	}.locally()
-	handle(a, export, func(ctx context.Context, in *ExportQuery) (*huma.StreamResponse, error) {
-		first, err := a.o.Events.Query(ctx, in.query())
-		if err != nil {
-			return nil, err // an error status can still be sent
+	server.Handle(a.Server, server.Operation{
+		ID: "event-query", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/events:query",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing: server.RouteLocal,
+		Summary: "Aggregate attack events",
+	}, a.eventQuery)
+	server.Handle(a.Server, server.Operation{
+		ID: "event-export", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/events:export",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing: server.RouteLocal, LongRunning: true, ResponseTypes: []string{typeNDJSON, "text/csv"},
+		Summary:     "Export attack events as NDJSON or CSV, oldest first",
+		Description: "An aborted connection means that the export is incomplete.",
+	}, a.eventExport)
+}
+
+func (a *API) eventExport(ctx context.Context, in *ExportQuery) (*huma.StreamResponse, error) {
+	first, err := a.o.Events.Query(ctx, in.query())
+	if err != nil {
+		return nil, err // an error status can still be sent
+	}
+	leave, err := a.streams.acquire(in.tenant())
+	if err != nil {
+		return nil, err
+	}
+	return &huma.StreamResponse{Body: func(hc huma.Context) {
+		defer leave()
+		_, w := humago.Unwrap(hc)
+		if !a.export(ctx, a.newStream(w, in.tenant()), in, first) {
+			panic(http.ErrAbortHandler) // the client must not mistake a partial export for a complete export
 		}
-		leave, err := a.streams.acquire(in.tenant())
-		if err != nil {
-			return nil, err
-		}
-		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			defer leave()
-			_, w := humago.Unwrap(hc)
-			if !a.export(ctx, a.newStream(w, in.tenant(), export), in, first) {
-				panic(http.ErrAbortHandler) // the client must not mistake a partial export for a complete export
-			}
-		}}, nil
-	})
-	content := a.huma.OpenAPI().Paths[export.path].Get.Responses["200"]
-	content.Content = map[string]*huma.MediaType{"application/x-ndjson": {}, "text/csv": {}}
+	}}, nil
 }
 
 // AggregateQuery defines an event aggregation.
@@ -214,11 +249,11 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 			_ = s.rc.SetWriteDeadline(time.Time{})
 			return true
 		}
-		if !a.isStillAuthorized(ctx, s.op, s.tenant) {
+		if !a.IsStillAuthorized(ctx, s.tenant) {
 			return false
 		}
 		select {
-		case <-a.streams.stopping:
+		case <-a.Stopping():
 			return false
 		default:
 		}
@@ -287,7 +322,14 @@ func escapeFormula(cell string) string {
 }
 
 func (a *API) registerEventLedger() {
-	handle(a, op("event-ledger", http.MethodGet, "/v1/events/ledger", "Get the event ledger: hit counts per tenant and node, and whether they reconcile. A tenant token sees only its tenant", anyToken, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventLedger)
+	server.Handle(a.Server, server.Operation{
+		ID: "event-ledger", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/events/ledger",
+		Scope: server.AnyToken, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing:     server.RouteLocal,
+		Summary:     "Get the event ledger: hit counts per tenant and node, and whether they reconcile",
+		Description: "A tenant token sees only its tenant.",
+	}, a.eventLedger)
 }
 
 // LedgerQuery filters the event ledger.
@@ -321,8 +363,20 @@ func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[apiv1.Pag
 
 // registerEventPeers registers the operations that members use to repair their event stores.
 func (a *API) registerEventPeers() {
-	handle(a, op("events-inventory", http.MethodGet, "/v1/cluster/events/inventory", "List this member's event watermarks per node and boot", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.eventWatermarks)
-	handle(a, op("events-part", http.MethodGet, "/v1/cluster/events/part", "Fetch a range of events by node, boot and sequence number", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.eventRange)
+	server.Handle(a.Server, server.Operation{
+		ID: "events-inventory", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/cluster/events/inventory",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal,
+		Summary: "List this member's event watermarks per node and boot",
+	}, a.eventWatermarks)
+	server.Handle(a.Server, server.Operation{
+		ID: "events-part", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/cluster/events/part",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal,
+		Summary: "Fetch a range of events by node, boot and sequence number",
+	}, a.eventRange)
 }
 
 // WatermarkQuery is the position after which a page of watermarks starts.

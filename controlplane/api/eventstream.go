@@ -13,6 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -22,8 +23,6 @@ type streamRegistry struct {
 	// heartbeat keeps proxies from closing an idle stream, recheck is the interval of authorization checks, and
 	// stallTimeout is how long a write may block.
 	heartbeat, recheck, stallTimeout time.Duration
-	stopping                         chan struct{}
-	stop                             func()
 
 	mu   sync.Mutex
 	open map[fleet.TenantID]int
@@ -33,9 +32,10 @@ type streamRegistry struct {
 const maxStreams = 32
 
 func newStreamRegistry() *streamRegistry {
-	t := &streamRegistry{heartbeat: 15 * time.Second, recheck: 2 * time.Second, stallTimeout: 10 * time.Second, stopping: make(chan struct{}), open: map[fleet.TenantID]int{}}
-	t.stop = sync.OnceFunc(func() { close(t.stopping) })
-	return t
+	return &streamRegistry{
+		heartbeat: 15 * time.Second, recheck: 2 * time.Second, stallTimeout: 10 * time.Second,
+		open: map[fleet.TenantID]int{},
+	}
 }
 
 func (t *streamRegistry) acquire(tenant fleet.TenantID) (release func(), err error) {
@@ -83,31 +83,32 @@ func (in *TailInput) resume() (r resume, err error) {
 }
 
 func (a *API) registerTail() {
-	op := operation{
-		longRunning: true,
-		id:          "event-tail", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:tail", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
-		summary: "Stream attack events as server-sent events. Message types: event carries an event as JSON, gap " +
-			"warns that events after Last-Event-ID may be missing, and resume asks the client to reconnect with " +
-			"its last ID",
-	}.locally()
-	handle(a, op, func(ctx context.Context, in *TailInput) (*huma.StreamResponse, error) {
-		from, err := in.resume()
-		if err != nil {
-			return nil, err
-		}
-		release, err := a.streams.acquire(in.tenant())
-		if err != nil {
-			return nil, err
-		}
-		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			defer release()
-			_, w := humago.Unwrap(hc)
-			a.newStream(w, in.tenant(), op).run(ctx, from)
-		}}, nil
-	})
-	doc := a.huma.OpenAPI()
-	event := doc.Components.Schemas.Schema(reflect.TypeFor[fleet.Event](), true, "Event")
-	doc.Paths[op.path].Get.Responses["200"].Content = map[string]*huma.MediaType{"text/event-stream": {Schema: event}}
+	server.Handle(a.Server, server.Operation{
+		ID: "event-tail", Tag: tagEvents,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/events:tail",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Routing: server.RouteLocal, LongRunning: true, ResponseTypes: []string{"text/event-stream"},
+		ResponseSchema: reflect.TypeFor[fleet.Event](),
+		Summary:        "Stream attack events as server-sent events",
+		Description: "Message types: event carries an event as JSON, gap warns that events after Last-Event-ID may " +
+			"be missing, and resume asks the client to reconnect with its last ID.",
+	}, a.eventTail)
+}
+
+func (a *API) eventTail(ctx context.Context, in *TailInput) (*huma.StreamResponse, error) {
+	from, err := in.resume()
+	if err != nil {
+		return nil, err
+	}
+	release, err := a.streams.acquire(in.tenant())
+	if err != nil {
+		return nil, err
+	}
+	return &huma.StreamResponse{Body: func(hc huma.Context) {
+		defer release()
+		_, w := humago.Unwrap(hc)
+		a.newStream(w, in.tenant()).run(ctx, from)
+	}}, nil
 }
 
 // stream is an open event stream.
@@ -116,13 +117,12 @@ type stream struct {
 	w      http.ResponseWriter
 	rc     *http.ResponseController
 	tenant fleet.TenantID
-	op     operation
 	// replayed holds the events sent from the store that the subscription may deliver again.
 	replayed map[fleet.EventID]bool
 }
 
-func (a *API) newStream(w http.ResponseWriter, tenant fleet.TenantID, op operation) *stream {
-	return &stream{a: a, w: w, rc: http.NewResponseController(w), tenant: tenant, op: op, replayed: map[fleet.EventID]bool{}}
+func (a *API) newStream(w http.ResponseWriter, tenant fleet.TenantID) *stream {
+	return &stream{a: a, w: w, rc: http.NewResponseController(w), tenant: tenant, replayed: map[fleet.EventID]bool{}}
 }
 
 func (s *stream) send(format string, args ...any) bool {
@@ -159,11 +159,11 @@ func (s *stream) run(ctx context.Context, from resume) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.a.streams.stopping:
+		case <-s.a.Stopping():
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return
 		case <-recheck.C:
-			ok = s.a.isStillAuthorized(ctx, s.op, s.tenant)
+			ok = s.a.IsStillAuthorized(ctx, s.tenant)
 		case <-heartbeat.C:
 			ok = s.send(": keepalive\n\n")
 		case e, more := <-ch:
@@ -215,25 +215,17 @@ func (s *stream) catchUp(ctx context.Context, from resume) bool {
 				sent = sent[1:]
 			}
 		}
-		if !s.a.isStillAuthorized(ctx, s.op, s.tenant) {
+		if !s.a.IsStillAuthorized(ctx, s.tenant) {
 			return false
 		}
 		if q.Cursor = page.Next; q.Cursor == "" {
 			return true
 		}
 		select {
-		case <-s.a.streams.stopping:
+		case <-s.a.Stopping():
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return false
 		default:
 		}
 	}
-}
-
-// isStillAuthorized reports whether the caller's token is still active and authorized for op.
-func (a *API) isStillAuthorized(ctx context.Context, op operation, tenant fleet.TenantID) bool {
-	c := callerOf(ctx)
-	t, ok := a.activeToken(c.token.ID)
-	c.token = t
-	return ok && a.authorize(op, c, tenant) == nil
 }

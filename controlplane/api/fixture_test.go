@@ -370,7 +370,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		stop()
 		must(t, <-ended)
 	})
-	m.server = m.api.Server(f.serverSource())
+	m.server = m.api.HTTPServer(f.serverSource())
 	m.server.ErrorLog = slog.NewLogLogger(tel.Logger.Handler(), slog.LevelDebug)
 	for _, c := range change {
 		c(m.server)

@@ -9,20 +9,59 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/hoststate"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 func (a *API) registerHosts() {
-	handle(a, op("host-list", http.MethodGet, "/v1/tenants/{tenant}/hosts", "List a tenant's hosts", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostList)
-	handle(a, op("host-create", http.MethodPost, "/v1/tenants/{tenant}/hosts", "Add a host. The response lists the DNS records to create", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut), a.hostCreate)
-	handle(a, op("host-show", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}", "Get a host with its conditions and DNS records", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostShow)
-	handle(a, op("host-update", http.MethodPatch, "/v1/tenants/{tenant}/hosts/{host}", "Update a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut).withRevision(), a.hostUpdate)
-	handle(a, op("host-check", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/check", "Recheck a host's DNS records now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).withStatus(http.StatusOK), a.hostCheck)
-	handle(a, op("host-delete", http.MethodDelete, "/v1/tenants/{tenant}/hosts/{host}", "Delete a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostRetire).withRevision(), a.hostDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-list", Tag: tagHosts,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/hosts",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Hosts},
+		Summary: "List a tenant's hosts",
+	}, a.hostList)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-create", Tag: tagHosts,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/hosts",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit:       command.TypeHostPut,
+		Summary:     "Add a host",
+		Description: "The response lists the DNS records to create.",
+	}, a.hostCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-show", Tag: tagHosts,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/hosts/{host}",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Hosts, state.Clusters, state.Origins, state.TenantRollouts},
+		Summary: "Get a host with its conditions and DNS records",
+	}, a.hostShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-update", Tag: tagHosts,
+		Method: http.MethodPatch, Path: "/v1/tenants/{tenant}/hosts/{host}",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeHostPut, Conditional: true,
+		Summary: "Update a host",
+	}, a.hostUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-check", Tag: tagHosts,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/hosts/{host}/check",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Status:  http.StatusOK,
+		Summary: "Recheck a host's DNS records now",
+	}, a.hostCheck)
+	server.Handle(a.Server, server.Operation{
+		ID: "host-delete", Tag: tagHosts,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/hosts/{host}",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeHostRetire, Conditional: true,
+		Summary: "Delete a host",
+	}, a.hostDelete)
 }
 
 // HostPath identifies a host.
@@ -114,7 +153,7 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[apiv1.
 	}
 	cluster, _ := a.view().Cluster()
 	reserved := a.o.ReservedNames
-	if callerOf(ctx).token.Party() == fleet.Vendor {
+	if server.CallerOf(ctx).Token.Party() == fleet.Vendor {
 		reserved = nil
 	}
 	if err := hostname.CheckReserved(name, cluster.Zone, reserved); err != nil {
@@ -147,7 +186,7 @@ type HostUpdateInput struct {
 }
 
 func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[apiv1.HostView], error) {
-	h, err := retryOnConflict(ctx, func() (fleet.Host, error) {
+	h, err := server.RetryOnConflict(ctx, func() (fleet.Host, error) {
 		h, _, err := a.hostOrClaim(in.HostPath)
 		if err != nil {
 			return h, err
@@ -166,7 +205,7 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[apiv1.
 				return h, err
 			}
 		}
-		return a.putHost(ctx, before, command.HostPut{Put: preconditionFor(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec})
+		return a.putHost(ctx, before, command.HostPut{Put: server.PreconditionFor(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec})
 	})
 	if err != nil {
 		return nil, err
@@ -205,18 +244,18 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 			return nil, err
 		}
 	}
-	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: precondition(ctx).IfRevision})
+	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
 // checkDeletable rejects a deletion that would break the host's traffic.
 func (a *API) checkDeletable(ctx context.Context, h fleet.Host, force bool) error {
 	if force {
-		if callerOf(ctx).token.Role != fleet.RoleOperator {
+		if server.CallerOf(ctx).Token.Role != fleet.RoleOperator {
 			return fleet.NewError(fleet.ErrDenied, "force", "only an operator can force the deletion of a host: change its DNS record first, then delete it without force")
 		}
-		if callerOf(ctx).reason == "" {
-			return fleet.Invalid("reason", "deleting %s while its DNS may point at the edge can break its traffic: give a reason with --reason (header %s)", h.Name, headerReason)
+		if server.CallerOf(ctx).Reason == "" {
+			return fleet.Invalid("reason", "deleting %s while its DNS may point at the edge can break its traffic: give a reason with --reason (header %s)", h.Name, server.HeaderReason)
 		}
 		return nil
 	}

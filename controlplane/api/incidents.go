@@ -5,21 +5,48 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *API) registerIncidents() {
-	handle(a, op("incident-list", http.MethodGet, "/v1/incidents", "List incidents, unresolved first. A tenant token sees only incidents that affect its tenant", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentList)
-	handle(a, op("incident-show", http.MethodGet, "/v1/incidents/{id}", "Get an incident and its history", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentShow)
-	handle(a, op("incident-open", http.MethodPost, "/v1/incidents", "Open an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentOpen), a.incidentOpen)
-	handle(a, op("incident-advance", http.MethodPost, "/v1/incidents/{id}/state", "Acknowledge, mitigate or resolve an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentAdvance).withStatus(http.StatusOK), a.incidentAdvance)
+	server.Handle(a.Server, server.Operation{
+		ID: "incident-list", Tag: tagIncidents,
+		Method: http.MethodGet, Path: "/v1/incidents",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:       []state.Table{state.Incidents},
+		Summary:     "List incidents, unresolved first",
+		Description: "A tenant token sees only incidents that affect its tenant.",
+	}, a.incidentList)
+	server.Handle(a.Server, server.Operation{
+		ID: "incident-show", Tag: tagIncidents,
+		Method: http.MethodGet, Path: "/v1/incidents/{id}",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Incidents},
+		Summary: "Get an incident and its history",
+	}, a.incidentShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "incident-open", Tag: tagIncidents,
+		Method: http.MethodPost, Path: "/v1/incidents",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyIncidents,
+		Audit:   command.TypeIncidentOpen,
+		Summary: "Open an incident",
+	}, a.incidentOpen)
+	server.Handle(a.Server, server.Operation{
+		ID: "incident-advance", Tag: tagIncidents,
+		Method: http.MethodPost, Path: "/v1/incidents/{id}/state",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyIncidents,
+		Audit: command.TypeIncidentAdvance, Status: http.StatusOK,
+		Summary: "Acknowledge, mitigate or resolve an incident",
+	}, a.incidentAdvance)
 }
 
 // visibleIncident returns the caller's view of an incident, or false if the caller may not see it.
 func visibleIncident(ctx context.Context, i fleet.Incident) (fleet.Incident, bool) {
-	if t := callerOf(ctx).token; t.Party() == fleet.Client {
+	if t := server.CallerOf(ctx).Token; t.Party() == fleet.Client {
 		return i.ForTenant(t.Tenant)
 	}
 	return i, true

@@ -8,24 +8,82 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/delivery"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *API) registerIntegrations() {
 	const path = "/v1/tenants/{tenant}/integrations"
-	read, write := fleet.PermEventsRead, fleet.PermRulesWrite
-	handle(a, op("integration-list", http.MethodGet, path, "List a tenant's integrations and their delivery status", tenantOwn, read, fleet.DutyConsole), a.integrationList)
-	handle(a, op("integration-create", http.MethodPost, path, "Create an integration that forwards attack events to a receiver", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut), a.integrationCreate)
-	handle(a, op("integration-show", http.MethodGet, path+"/{id}", "Get an integration", tenantOwn, read, fleet.DutyConsole), a.integrationShow)
-	handle(a, op("integration-update", http.MethodPatch, path+"/{id}", "Update an integration. A stopped integration resumes", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withRevision(), a.integrationUpdate)
-	handle(a, op("integration-delete", http.MethodDelete, path+"/{id}", "Delete an integration", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationDelete).withRevision(), a.integrationDelete)
-	handle(a, op("integration-rotate", http.MethodPost, path+"/{id}/rotate", "Rotate a webhook signing secret. The previous secret also signs during the overlap", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withStatus(http.StatusOK), a.integrationRotate)
-	handle(a, op("integration-test", http.MethodPost, path+"/{id}/test", "Send a test event to the receiver and report the result", tenantOwn, write, fleet.DutyConsole).withStatus(http.StatusOK), a.integrationTest)
-	handle(a, op("integration-deliveries", http.MethodGet, path+"/{id}/deliveries", "List an integration's recent deliveries, newest first", tenantOwn, read, fleet.DutyConsole), a.integrationDeliveries)
-	handle(a, op("integration-replay", http.MethodPost, path+"/{id}/replay", "Resend past events. New events take priority", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationReplay).withStatus(http.StatusOK), a.integrationReplay)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-list", Tag: tagIntegrations,
+		Method: http.MethodGet, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Integrations, state.IntegrationProgress},
+		Summary: "List a tenant's integrations and their delivery status",
+	}, a.integrationList)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-create", Tag: tagIntegrations,
+		Method: http.MethodPost, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeIntegrationPut,
+		Summary: "Create an integration that forwards attack events to a receiver",
+	}, a.integrationCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-show", Tag: tagIntegrations,
+		Method: http.MethodGet, Path: path + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Integrations, state.IntegrationProgress},
+		Summary: "Get an integration",
+	}, a.integrationShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-update", Tag: tagIntegrations,
+		Method: http.MethodPatch, Path: path + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeIntegrationPut, Conditional: true,
+		Summary:     "Update an integration",
+		Description: "A stopped integration resumes.",
+	}, a.integrationUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-delete", Tag: tagIntegrations,
+		Method: http.MethodDelete, Path: path + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeIntegrationDelete, Conditional: true,
+		Summary: "Delete an integration",
+	}, a.integrationDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-rotate", Tag: tagIntegrations,
+		Method: http.MethodPost, Path: path + "/{id}/rotate",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeIntegrationPut, Status: http.StatusOK,
+		Summary:     "Rotate a webhook signing secret",
+		Description: "The previous secret also signs during the overlap.",
+	}, a.integrationRotate)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-test", Tag: tagIntegrations,
+		Method: http.MethodPost, Path: path + "/{id}/test",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Status:  http.StatusOK,
+		Summary: "Send a test event to the receiver and report the result",
+	}, a.integrationTest)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-deliveries", Tag: tagIntegrations,
+		Method: http.MethodGet, Path: path + "/{id}/deliveries",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Integrations, state.IntegrationProgress},
+		Summary: "List an integration's recent deliveries, newest first",
+	}, a.integrationDeliveries)
+	server.Handle(a.Server, server.Operation{
+		ID: "integration-replay", Tag: tagIntegrations,
+		Method: http.MethodPost, Path: path + "/{id}/replay",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeIntegrationReplay, Status: http.StatusOK,
+		Summary:     "Resend past events",
+		Description: "New events take priority.",
+	}, a.integrationReplay)
 }
 
 func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord, error) {
@@ -136,7 +194,7 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 
 // requireEventsRead prevents a caller without access to events from exporting them through an integration.
 func (a *API) requireEventsRead(ctx context.Context) error {
-	return a.require(callerOf(ctx).token, fleet.PermEventsRead)
+	return a.Require(server.CallerOf(ctx).Token, fleet.PermEventsRead)
 }
 
 // checkReceiver rejects an invalid or forbidden receiver.
@@ -161,7 +219,7 @@ type IntegrationUpdateInput struct {
 }
 
 func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput) (*Body[fleet.Integration], error) {
-	i, err := retryOnConflict(ctx, func() (fleet.Integration, error) {
+	i, err := server.RetryOnConflict(ctx, func() (fleet.Integration, error) {
 		i, secret, err := a.decryptIntegration(in.tenant(), in.ID)
 		if err != nil {
 			return i.Integration, err
@@ -173,7 +231,7 @@ func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput)
 		}
 		set(&secret.Headers, in.Body.Headers)
 		set(&i.Spec, in.Body.Spec)
-		return a.putIntegration(ctx, i, preconditionFor(ctx, i.Meta), secret)
+		return a.putIntegration(ctx, i, server.PreconditionFor(ctx, i.Meta), secret)
 	})
 	return &Body[fleet.Integration]{Body: i}, err
 }
@@ -205,7 +263,7 @@ func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput)
 		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap, maxSecretOverlap)
 	}
 	k := delivery.NewSigningKey()
-	stored, err := retryOnConflict(ctx, func() (fleet.Integration, error) {
+	stored, err := server.RetryOnConflict(ctx, func() (fleet.Integration, error) {
 		i, secret, err := a.decryptIntegration(in.tenant(), in.ID)
 		if err != nil {
 			return i.Integration, err
@@ -217,13 +275,13 @@ func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput)
 		secret.Keys = secret.ActiveKeys(now)[:1] // at most two secrets sign at a time
 		secret.Keys[0].Until = now.Add(overlap)
 		secret.Keys = append([]fleet.SigningKey{k}, secret.Keys...)
-		return a.putIntegration(ctx, i, preconditionFor(ctx, i.Meta), secret)
+		return a.putIntegration(ctx, i, server.PreconditionFor(ctx, i.Meta), secret)
 	})
 	return &Body[apiv1.IntegrationCreated]{Body: apiv1.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)}}, err
 }
 
 func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.IntegrationDelete{Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.IntegrationDelete{Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 

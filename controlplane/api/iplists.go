@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -18,15 +19,68 @@ import (
 
 func (a *API) registerLists() {
 	const entries, feeds = "/v1/tenants/{tenant}/iplists/entries", "/v1/tenants/{tenant}/iplists/feeds"
-	handle(a, op("iplist-list", http.MethodGet, entries, "List a tenant's IP list entries, excluding feeds", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listEntries)
-	handle(a, op("iplist-change", http.MethodPost, entries, "Add and remove IP list entries atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeListsChange).withStatus(http.StatusOK), a.listsChange)
-	handle(a, op("iplist-check", http.MethodGet, "/v1/tenants/{tenant}/iplists/check", "Look up an address in the IP lists", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listCheck)
-	handle(a, op("feed-list", http.MethodGet, feeds, "List feeds, which are large IP lists imported as a whole", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedList)
-	handle(a, op("feed-show", http.MethodGet, feeds+"/{id}", "Get a feed", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedShow)
-	handle(a, op("feed-export", http.MethodGet, feeds+"/{id}/prefixes", "Export a feed's prefixes, one per line", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedExport)
-	handle(a, op("feed-stage", http.MethodPost, feeds+"/{id}/chunks", "Upload chunks of a feed that is too large for one request", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).withStatus(http.StatusOK).withoutIdempotencyKey(), a.feedStage)
-	handle(a, op("feed-put", http.MethodPut, feeds+"/{id}", "Replace a feed, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedPut).withRevision().withoutIdempotencyKey(), a.feedPut)
-	handle(a, op("feed-delete", http.MethodDelete, feeds+"/{id}", "Delete a feed", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedDelete).withRevision(), a.feedDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "iplist-list", Tag: tagIPLists,
+		Method: http.MethodGet, Path: entries,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.ListEntries},
+		Summary: "List a tenant's IP list entries, excluding feeds",
+	}, a.listEntries)
+	server.Handle(a.Server, server.Operation{
+		ID: "iplist-change", Tag: tagIPLists,
+		Method: http.MethodPost, Path: entries,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeListsChange, Status: http.StatusOK,
+		Summary: "Add and remove IP list entries atomically",
+	}, a.listsChange)
+	server.Handle(a.Server, server.Operation{
+		ID: "iplist-check", Tag: tagIPLists,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/iplists/check",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.ListEntries, state.Feeds},
+		Summary: "Look up an address in the IP lists",
+	}, a.listCheck)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-list", Tag: tagIPLists,
+		Method: http.MethodGet, Path: feeds,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Feeds},
+		Summary: "List feeds, which are large IP lists imported as a whole",
+	}, a.feedList)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-show", Tag: tagIPLists,
+		Method: http.MethodGet, Path: feeds + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Feeds},
+		Summary: "Get a feed",
+	}, a.feedShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-export", Tag: tagIPLists,
+		Method: http.MethodGet, Path: feeds + "/{id}/prefixes",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Summary: "Export a feed's prefixes, one per line",
+	}, a.feedExport)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-stage", Tag: tagIPLists,
+		Method: http.MethodPost, Path: feeds + "/{id}/chunks",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Status: http.StatusOK, NoIdempotencyKey: true,
+		Summary: "Upload chunks of a feed that is too large for one request",
+	}, a.feedStage)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-put", Tag: tagIPLists,
+		Method: http.MethodPut, Path: feeds + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeFeedPut, Conditional: true, NoIdempotencyKey: true,
+		Summary: "Replace a feed, or create it with If-None-Match: *",
+	}, a.feedPut)
+	server.Handle(a.Server, server.Operation{
+		ID: "feed-delete", Tag: tagIPLists,
+		Method: http.MethodDelete, Path: feeds + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeFeedDelete, Conditional: true,
+		Summary: "Delete a feed",
+	}, a.feedDelete)
 }
 
 // ListEntriesInput filters IP list entries.
@@ -64,7 +118,7 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[apiv
 		if slices.ContainsFunc(cmd.Put, func(o command.ListPut) bool { return o.Target == target }) {
 			return nil, fleet.Invalid("put["+strconv.Itoa(i)+"].target", "%s is listed twice", target)
 		}
-		cmd.Put = append(cmd.Put, command.ListPut{Target: target, List: e.List, ExpiresAt: e.ExpiresAt.UTC(), Reason: orDefault(e.Reason, callerOf(ctx).reason)})
+		cmd.Put = append(cmd.Put, command.ListPut{Target: target, List: e.List, ExpiresAt: e.ExpiresAt.UTC(), Reason: orDefault(e.Reason, server.CallerOf(ctx).Reason)})
 	}
 	for _, text := range in.Body.Remove {
 		target, err := fleet.ParseListTarget(text)
@@ -232,7 +286,7 @@ type FeedPutInput struct {
 
 func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed], error) {
 	cmd := command.FeedPut{
-		Put: precondition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List, ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, callerOf(ctx).reason), Chunks: in.Body.Chunks,
+		Put: server.Precondition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List, ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, server.CallerOf(ctx).Reason), Chunks: in.Body.Chunks,
 	}
 	if err := a.checkListExpiry(in.Body.ExpiresAt); err != nil {
 		return nil, err
@@ -268,17 +322,47 @@ func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed],
 }
 
 func (a *API) feedDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.FeedDelete{Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.FeedDelete{Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
 func (a *API) registerTriggers() {
 	const path = "/v1/tenants/{tenant}/triggers"
-	handle(a, op("trigger-list", http.MethodGet, path, "List a tenant's triggers", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerList)
-	handle(a, op("trigger-create", http.MethodPost, path, "Create a trigger", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeTriggerPut), a.triggerCreate)
-	handle(a, op("trigger-test", http.MethodPost, path+"/test", "List the addresses that a trigger would currently act on", tenantOwn, fleet.PermEventsRead, fleet.DutyRules).withStatus(http.StatusOK).locally(), a.triggerTest)
-	handle(a, op("trigger-show", http.MethodGet, path+"/{id}", "Get a trigger", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerShow)
-	handle(a, op("trigger-delete", http.MethodDelete, path+"/{id}", "Delete a trigger", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeTriggerDelete).withRevision(), a.triggerDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "trigger-list", Tag: tagIPLists,
+		Method: http.MethodGet, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Triggers},
+		Summary: "List a tenant's triggers",
+	}, a.triggerList)
+	server.Handle(a.Server, server.Operation{
+		ID: "trigger-create", Tag: tagIPLists,
+		Method: http.MethodPost, Path: path,
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit:   command.TypeTriggerPut,
+		Summary: "Create a trigger",
+	}, a.triggerCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "trigger-test", Tag: tagIPLists,
+		Method: http.MethodPost, Path: path + "/test",
+		Scope: server.TenantOwn, Permission: fleet.PermEventsRead, Duty: fleet.DutyRules,
+		Status: http.StatusOK, Routing: server.RouteLocal,
+		Summary: "List the addresses that a trigger would currently act on",
+	}, a.triggerTest)
+	server.Handle(a.Server, server.Operation{
+		ID: "trigger-show", Tag: tagIPLists,
+		Method: http.MethodGet, Path: path + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Triggers},
+		Summary: "Get a trigger",
+	}, a.triggerShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "trigger-delete", Tag: tagIPLists,
+		Method: http.MethodDelete, Path: path + "/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeTriggerDelete, Conditional: true,
+		Summary: "Delete a trigger",
+	}, a.triggerDelete)
 }
 
 // TriggerListInput is the request to list triggers.
@@ -311,7 +395,7 @@ func (a *API) triggerShow(_ context.Context, in *TenantObjectRead) (*Body[fleet.
 }
 
 func (a *API) triggerDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.TriggerDelete{ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.TriggerDelete{ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -15,8 +16,21 @@ import (
 )
 
 func (a *API) registerKEK() {
-	handle(a, op("kek-show", http.MethodGet, "/v1/cluster/kek", "Get the status of the key-encryption keys and of re-encryption", operators, fleet.PermClusterRead, fleet.DutyOperating), a.kekShow)
-	handle(a, op("kek-rotate", http.MethodPost, "/v1/cluster/kek/rotate", "Activate the newest key-encryption key, which every member must have. Secrets are re-encrypted in the background", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeKEKRotate).withStatus(http.StatusOK), a.kekRotate)
+	server.Handle(a.Server, server.Operation{
+		ID: "kek-show", Tag: tagCluster,
+		Method: http.MethodGet, Path: "/v1/cluster/kek",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyOperating,
+		Summary: "Get the status of the key-encryption keys and of re-encryption",
+	}, a.kekShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "kek-rotate", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/kek/rotate",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyOperating,
+		Audit: command.TypeKEKRotate, Status: http.StatusOK,
+		Approval:    server.Always,
+		Summary:     "Activate the newest key-encryption key, which every member must have",
+		Description: "Secrets are re-encrypted in the background.",
+	}, a.kekRotate)
 }
 
 func (a *API) kekShow(ctx context.Context, _ *struct{}) (*Body[apiv1.KEKStatus], error) {

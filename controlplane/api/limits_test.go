@@ -7,9 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -23,9 +22,9 @@ func spend(a testClient, n int) {
 }
 
 // limit resets every member's caller limits to l.
-func (f *fixture) limit(l api.CallerLimits) {
+func (f *fixture) limit(l server.Limits) {
 	for _, m := range f.members {
-		m.api.Limit(l)
+		m.api.SetLimits(l)
 	}
 }
 
@@ -33,7 +32,7 @@ func TestCallerLimiter_Rate(t *testing.T) {
 	f := open(t, 2)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	node := f.at(0, "", f.nodeCert("n1"))
-	f.limit(api.CallerLimits{Rate: 1, Burst: 20})
+	f.limit(server.Limits{Rate: 1, Burst: 20})
 	spend(f.at(0, red), 20)
 	got := f.at(0, red).call("GET", "/v1/whoami", nil).want(429)
 	if after, err := strconv.Atoi(got.header.Get("Retry-After")); got.Kind != "rate_limited" || err != nil || after < 1 || !strings.Contains(got.Detail, "api_rate") {
@@ -51,7 +50,7 @@ func TestCallerLimiter_Rate(t *testing.T) {
 func TestCallerLimiter_ForwardedCountsOnce(t *testing.T) {
 	f := open(t, 2)
 	red := f.tenant("red", "")
-	f.limit(api.CallerLimits{Rate: 1, Burst: 20})
+	f.limit(server.Limits{Rate: 1, Burst: 20})
 	spend(f.at(1, red), 20) // served by the leader m1
 	f.at(1, red).call("GET", "/v1/whoami", nil).want(429)
 	spend(f.at(0, red), 20) // m1 counted none of the forwarded requests
@@ -61,7 +60,7 @@ func TestCallerLimiter_ForwardedCountsOnce(t *testing.T) {
 func TestCallerLimiter_Concurrency(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
-	f.limit(api.CallerLimits{Concurrency: 2})
+	f.limit(server.Limits{Concurrency: 2})
 	started, release := make(chan struct{}), make(chan struct{})
 	f.log.mu.Lock()
 	f.log.readIndex = func() (uint64, error) {
@@ -95,30 +94,6 @@ func TestCallerLimiter_Concurrency(t *testing.T) {
 	spend(f.at(0, red), 5)
 }
 
-func TestCallerLimiter_Overflow(t *testing.T) {
-	c := api.NewCallers(api.CallerLimits{Rate: 1, Burst: 2})
-	now := time.Now()
-	for i := range api.MaxCallers + 10 {
-		release, err := c.Acquire(fmt.Sprint("token/", i), now)
-		if i < api.MaxCallers && err != nil {
-			t.Fatalf("caller %d: %v", i, err)
-		}
-		if err == nil {
-			release()
-		}
-	}
-	if n := c.Known(); n > api.MaxCallers+1 {
-		t.Errorf("got %d tracked callers", n)
-	}
-	if _, err := c.Acquire("token/late", now); err == nil {
-		t.Error("the overflow bucket is unlimited")
-	}
-	now = now.Add(time.Minute) // idle callers are evicted
-	if _, err := c.Acquire("token/later", now); err != nil || c.Known() > 10 {
-		t.Errorf("%v, with %d tracked callers", err, c.Known())
-	}
-}
-
 func TestReadBody_SizeLimit(t *testing.T) {
 	f := open(t, 2)
 	for name, size := range map[string]int{"just": 1 << 20, "over": 1<<20 + 1} {
@@ -140,7 +115,7 @@ func saturateNodeSlots(t *testing.T, slots int) (f *fixture, release func()) {
 	for i := range slots + 1 {
 		f.node(fleet.NodeID(fmt.Sprintf("n%d", i)), byte(i+1))
 	}
-	f.members[0].api.LimitNodes(slots)
+	f.members[0].api.SetLimits(server.Limits{Nodes: slots})
 	for len(f.reports) < cap(f.reports) { // a full channel blocks polls
 		f.reports <- fleet.Report{}
 	}
@@ -195,7 +170,7 @@ func TestNodeLimiter_PerNodeShare(t *testing.T) {
 	f := open(t, 1)
 	f.node("n1", 1)
 	f.node("n2", 2)
-	f.members[0].api.LimitNodes(16)
+	f.members[0].api.SetLimits(server.Limits{Nodes: 16})
 	for len(f.reports) < cap(f.reports) {
 		f.reports <- fleet.Report{}
 	}

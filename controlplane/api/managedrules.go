@@ -6,23 +6,59 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/danielgtaylor/huma/v2"
-
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 func (a *API) registerManagedRules() {
-	handle(a, op("ruleset-list", http.MethodGet, "/v1/rulesets", "List managed rules releases, newest first", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetList)
-	handle(a, op("ruleset-publish", http.MethodPost, "/v1/rulesets", "Publish a signed managed rules release. Publishing does not deploy it", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleasePut), a.rulesetPublish)
-	handle(a, op("ruleset-file", http.MethodGet, "/v1/rulesets/{version}", "Download a managed rules release", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetFile)
-	handle(a, op("ruleset-withdraw", http.MethodPost, "/v1/rulesets/{version}/withdraw", "Withdraw a managed rules release. Groups that run it roll back, and nodes never load it again", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleaseWithdraw).withStatus(http.StatusOK), a.rulesetWithdraw)
-	handle(a, op("ruleset-stage", http.MethodPost, "/v1/cluster/releases", "Store a managed rules release on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().withStatus(http.StatusOK), a.releaseStore)
-	handle(a, op("release-content", http.MethodGet, "/v1/cluster/releases/{digest}", "Download the content of a managed rules release from this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseContent)
-	a.huma.OpenAPI().Paths["/v1/cluster/releases/{digest}"].Get.Responses["200"].Content = map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-list", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/rulesets",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
+		Watch:   []state.Table{state.Releases, state.Groups},
+		Summary: "List managed rules releases, newest first",
+	}, a.rulesetList)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-publish", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/rulesets",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit:       command.TypeReleasePut,
+		Summary:     "Publish a signed managed rules release",
+		Description: "Publishing does not deploy it.",
+	}, a.rulesetPublish)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-file", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/rulesets/{version}",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
+		Summary: "Download a managed rules release",
+	}, a.rulesetFile)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-withdraw", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/rulesets/{version}/withdraw",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit: command.TypeReleaseWithdraw, Status: http.StatusOK,
+		Summary:     "Withdraw a managed rules release",
+		Description: "Groups that run it roll back, and nodes never load it again.",
+	}, a.rulesetWithdraw)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-stage", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/cluster/releases",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal, Status: http.StatusOK,
+		Summary: "Store a managed rules release on this member",
+	}, a.releaseStore)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-content", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/cluster/releases/{digest}",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal, ResponseTypes: []string{typeBlob},
+		Summary: "Download the content of a managed rules release from this member",
+	}, a.releaseContent)
 }
 
 // RulesetPath identifies a managed rules release.
@@ -110,7 +146,7 @@ func (a *API) rulesetFile(_ context.Context, in *RulesetPath) (*Body[release.Fil
 }
 
 func (a *API) rulesetWithdraw(ctx context.Context, in *RulesetPath) (*Body[fleet.ReleaseRecord], error) {
-	if callerOf(ctx).reason == "" {
+	if server.CallerOf(ctx).Reason == "" {
 		return nil, fleet.Invalid("reason", "give a reason for withdrawing release %s", in.Version)
 	}
 	r, err := propose[fleet.ReleaseRecord](ctx, a, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: in.Version})

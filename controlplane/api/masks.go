@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -13,9 +14,27 @@ import (
 )
 
 func (a *API) registerMasks() {
-	handle(a, op("mask-test", http.MethodPost, "/v1/tenants/{tenant}/masks/test", "Preview the masking of a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.maskTest)
-	handle(a, op("mask-coverage", http.MethodGet, "/v1/tenants/{tenant}/masks/coverage", "List observed parameters that look like credentials but are not masked", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.maskCoverage)
-	handle(a, op("endpoint-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/endpoints", "List a host's observed endpoints, with parameter names and counts but no values", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.endpointList)
+	server.Handle(a.Server, server.Operation{
+		ID: "mask-test", Tag: tagMasking,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/masks/test",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Status:  http.StatusOK,
+		Summary: "Preview the masking of a sample request",
+	}, a.maskTest)
+	server.Handle(a.Server, server.Operation{
+		ID: "mask-coverage", Tag: tagMasking,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/masks/coverage",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Routing: server.RouteLocal,
+		Summary: "List observed parameters that look like credentials but are not masked",
+	}, a.maskCoverage)
+	server.Handle(a.Server, server.Operation{
+		ID: "endpoint-list", Tag: tagHosts,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/hosts/{host}/endpoints",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Routing: server.RouteLocal,
+		Summary: "List a host's observed endpoints, with parameter names and counts but no values",
+	}, a.endpointList)
 }
 
 // masks returns the default masks plus the tenant's masking rules and, if not nil, extra.
@@ -102,7 +121,14 @@ func (a *API) endpointList(_ context.Context, in *HostRead) (*Body[apiv1.Endpoin
 }
 
 func (a *API) registerDataManifest() {
-	handle(a, op("data-manifest", http.MethodGet, "/v1/tenants/{tenant}/data-manifest", "Get the data manifest: the classes, fields, destinations and volume of data that leaves the nodes for a tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyDataManifest).locally(), a.dataManifest)
+	server.Handle(a.Server, server.Operation{
+		ID: "data-manifest", Tag: tagMasking,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/data-manifest",
+		Scope: server.TenantOwn, Permission: fleet.PermTenantsRead, Duty: fleet.DutyDataManifest,
+		Routing: server.RouteLocal,
+		Summary: "Get the data manifest: the classes, fields, destinations and volume of data that leaves the " +
+			"nodes for a tenant",
+	}, a.dataManifest)
 }
 
 func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[apiv1.DataManifest], error) {

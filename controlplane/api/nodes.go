@@ -5,19 +5,64 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *API) registerNodes() {
-	handle(a, op("node-list", http.MethodGet, "/v1/nodes", "List nodes. A tenant token sees only its self-managed nodes", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeList)
-	handle(a, op("node-show", http.MethodGet, "/v1/nodes/{id}", "Get a node", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeShow)
-	handle(a, op("node-update", http.MethodPatch, "/v1/nodes/{id}", "Update a node's cordon status, region, weight or labels", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodePut).withRevision(), a.nodeUpdate)
-	handle(a, op("node-revoke", http.MethodDelete, "/v1/nodes/{id}", "Revoke a node's identity permanently", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeRevoke), a.nodeRevoke)
-	handle(a, op("group-put", http.MethodPut, "/v1/groups/{name}", "Create or update a node group", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupPut).withRevision(), a.groupPut)
-	handle(a, op("group-show", http.MethodGet, "/v1/groups/{name}", "Get a node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupShow)
-	handle(a, op("group-list", http.MethodGet, "/v1/groups", "List node groups", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupList)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-list", Tag: tagNodes,
+		Method: http.MethodGet, Path: "/v1/nodes",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:       []state.Table{state.Nodes, state.NodeReleases, state.ReleaseFindings, state.Groups, state.Tenants},
+		Summary:     "List nodes",
+		Description: "A tenant token sees only its self-managed nodes.",
+	}, a.nodeList)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-show", Tag: tagNodes,
+		Method: http.MethodGet, Path: "/v1/nodes/{id}",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Nodes, state.NodeReleases, state.ReleaseFindings, state.Groups, state.Tenants},
+		Summary: "Get a node",
+	}, a.nodeShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-update", Tag: tagNodes,
+		Method: http.MethodPatch, Path: "/v1/nodes/{id}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeNodePut, Conditional: true,
+		Summary: "Update a node's cordon status, region, weight or labels",
+	}, a.nodeUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-revoke", Tag: tagNodes,
+		Method: http.MethodDelete, Path: "/v1/nodes/{id}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit:   command.TypeNodeRevoke,
+		Summary: "Revoke a node's identity permanently",
+	}, a.nodeRevoke)
+	server.Handle(a.Server, server.Operation{
+		ID: "group-put", Tag: tagNodes,
+		Method: http.MethodPut, Path: "/v1/groups/{name}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeGroupPut, Conditional: true,
+		Summary: "Create or update a node group",
+	}, a.groupPut)
+	server.Handle(a.Server, server.Operation{
+		ID: "group-show", Tag: tagNodes,
+		Method: http.MethodGet, Path: "/v1/groups/{name}",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.Groups},
+		Summary: "Get a node group",
+	}, a.groupShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "group-list", Tag: tagNodes,
+		Method: http.MethodGet, Path: "/v1/groups",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.Groups},
+		Summary: "List node groups",
+	}, a.groupList)
 	a.registerGroupKeys()
 }
 
@@ -30,7 +75,7 @@ type NodeListQuery struct {
 func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[apiv1.Page[apiv1.NodeView]], error) {
 	v, releases := a.view(), a.catalog()
 	nodes := v.NodesAfter(in.Cursor, in.Limit+1)
-	if t := callerOf(ctx).token; t.Party() == fleet.Client || in.Overdue {
+	if t := server.CallerOf(ctx).Token; t.Party() == fleet.Client || in.Overdue {
 		nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool {
 			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) || in.Overdue && !a.nodeView(n, releases).Overdue()
 		})
@@ -58,7 +103,7 @@ func (a *API) node(id string) (fleet.Node, error) {
 
 func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[apiv1.NodeView], error) {
 	n, err := a.node(in.ID)
-	if t := callerOf(ctx).token; err == nil && t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
+	if t := server.CallerOf(ctx).Token; err == nil && t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
 		err = fleet.NewError(fleet.ErrNotFound, "node", "node %s does not exist", in.ID)
 	}
 	if err != nil {
@@ -80,7 +125,7 @@ type NodeUpdateInput struct {
 }
 
 func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.Node], error) {
-	n, err := retryOnConflict(ctx, func() (fleet.Node, error) {
+	n, err := server.RetryOnConflict(ctx, func() (fleet.Node, error) {
 		n, err := a.node(in.ID)
 		if err != nil {
 			return n, err
@@ -92,7 +137,7 @@ func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.
 		set(&n.Spec.Region, in.Body.Region)
 		set(&n.Spec.Labels, in.Body.Labels)
 		set(&n.Spec.Weight, in.Body.Weight)
-		return propose[fleet.Node](ctx, a, command.NodePut{Put: preconditionFor(ctx, n.Meta), ID: n.ID, Spec: n.Spec})
+		return propose[fleet.Node](ctx, a, command.NodePut{Put: server.PreconditionFor(ctx, n.Meta), ID: n.ID, Spec: n.Spec})
 	})
 	return &Body[fleet.Node]{Body: n}, err
 }
@@ -131,7 +176,7 @@ func (a *API) groupPut(ctx context.Context, in *GroupPutInput) (*Body[fleet.Grou
 			return nil, err
 		}
 	}
-	g, err := propose[fleet.Group](ctx, a, command.GroupPut{Put: precondition(ctx), Name: name, Spec: in.Body})
+	g, err := propose[fleet.Group](ctx, a, command.GroupPut{Put: server.Precondition(ctx), Name: name, Spec: in.Body})
 	return &Body[fleet.Group]{Body: g}, err
 }
 
@@ -150,8 +195,23 @@ func (a *API) groupShow(_ context.Context, in *GroupRead) (*Body[fleet.Group], e
 }
 
 func (a *API) registerGroupKeys() {
-	handle(a, op("group-keys", http.MethodGet, "/v1/groups/{name}/keys", "Get the key epoch and rekey progress of a node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupKeys)
-	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Rekey a node group after a node compromise: start a new key epoch and renew its certificates with new private keys", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).withStatus(http.StatusOK), a.groupRekey)
+	server.Handle(a.Server, server.Operation{
+		ID: "group-keys", Tag: tagNodes,
+		Method: http.MethodGet, Path: "/v1/groups/{name}/keys",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch: []state.Table{
+			state.Groups, state.Epochs, state.Tenants, state.Hosts, state.Certificates, state.Clusters,
+		},
+		Summary: "Get the key epoch and rekey progress of a node group",
+	}, a.groupKeys)
+	server.Handle(a.Server, server.Operation{
+		ID: "group-rekey", Tag: tagNodes,
+		Method: http.MethodPost, Path: "/v1/groups/{name}/rekey",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeGroupRekey, Status: http.StatusOK,
+		Summary: "Rekey a node group after a node compromise: start a new key epoch and renew its certificates " +
+			"with new private keys",
+	}, a.groupRekey)
 }
 
 func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[apiv1.GroupKeys], error) {
@@ -197,4 +257,14 @@ func (a *API) groupRekey(ctx context.Context, in *GroupRekeyInput) (*Body[fleet.
 	b := command.GroupRekey{Group: name, From: a.view().Epoch(name).Number, Cause: fleet.EpochRekey, Certificates: !in.Body.EpochOnly}
 	e, err := propose[fleet.GroupEpoch](ctx, a, b)
 	return &Body[fleet.GroupEpoch]{Body: e}, err
+}
+
+// authorizeGroup checks the caller's duty against the group's deployment form, which determines who manages its nodes.
+func (a *API) authorizeGroup(ctx context.Context, duty fleet.DutyID, name fleet.GroupName) error {
+	g, ok := a.view().Group(name)
+	t := server.CallerOf(ctx).Token
+	if !ok || t.Party() == fleet.Client && !a.ownsGroup(t, name) {
+		return fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
+	}
+	return fleet.Authorize(duty, g.Spec.Form, t.Party())
 }

@@ -2,64 +2,106 @@ package api
 
 import (
 	"encoding/json"
-	"net/http"
-	"reflect"
-	"strconv"
 
-	"github.com/danielgtaylor/huma/v2"
-
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
 //go:generate sh -c "go run ../cmd/controlplane openapi > ../../docs/openapi.json.new && mv ../../docs/openapi.json.new ../../docs/openapi.json"
 
-// humaConfig returns the huma configuration: JSON only, with no built-in pages and no $schema links in bodies.
-func humaConfig() huma.Config {
-	c := huma.DefaultConfig("Edgefleet", "1")
-	c.Info.Description = "Control plane API of the Edgefleet managed security edge. Every change is audited. Errors are RFC " +
-		"9457 problem details with a stable kind."
-	c.CreateHooks = nil
-	c.DocsPath, c.SchemasPath, c.OpenAPIPath = "", "", ""
-	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshal}
-	c.Formats = map[string]huma.Format{"application/json": format, "json": format} // "json" also matches +json suffixes
-	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "API token (eft1.…)."},
-		"mtls":  {Type: "mutualTLS", Description: "Client certificate of a node or member."},
-	}
-	c.RejectUnknownQueryParameters = true
-	c.Transformers = []huma.Transformer{transformError}
-	return c
-}
-
 // OpenAPI returns the OpenAPI document as JSON. It is committed as docs/openapi.json.
 func OpenAPI() ([]byte, error) {
-	return newAPI(Options{Telemetry: observability.Discard()}).document()
+	return json.MarshalIndent(New(Options{Telemetry: observability.Discard()}).Spec(), "", "  ")
 }
 
-func (a *API) document() ([]byte, error) {
-	return json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
-}
-
-// errorResponses returns the OpenAPI error responses of an operation.
-func (a *API) errorResponses(op operation, body bool) map[string]*huma.Response {
-	codes := []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusUnprocessableEntity, http.StatusTooManyRequests, http.StatusInternalServerError}
-	if op.method != http.MethodGet {
-		codes = append(codes, http.StatusConflict)
+// Tags group the operations in the API reference.
+var (
+	tagApprovals = server.Tag{
+		Name:        "Approvals",
+		Description: "Requests that wait for a second user under two-person approval.",
 	}
-	if op.conditional {
-		codes = append(codes, http.StatusPreconditionFailed, http.StatusPreconditionRequired)
+	tagAudit = server.Tag{
+		Name:        "Audit",
+		Description: "The tamper-evident log of all changes, and its signed exports.",
 	}
-	if body {
-		codes = append(codes, http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType)
+	tagBackups = server.Tag{
+		Name:        "Backups",
+		Description: "Snapshots, scheduled backups, restores and cluster incarnations.",
 	}
-	codes = append(codes, http.StatusServiceUnavailable)
-	schema := a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apiv1.Problem](), true, "Problem")
-	out := map[string]*huma.Response{}
-	for _, code := range codes {
-		out[strconv.Itoa(code)] = &huma.Response{
-			Description: http.StatusText(code), Content: map[string]*huma.MediaType{typeProblem: {Schema: schema}},
-		}
+	tagCertificates = server.Tag{
+		Name:        "Certificates",
+		Description: "TLS certificates of hosts: status, renewal, upload and revocation.",
 	}
-	return out
-}
+	tagCluster = server.Tag{
+		Name:        "Cluster",
+		Description: "Control plane members, leadership, readiness checks and the key-encryption key.",
+	}
+	tagDNS = server.Tag{
+		Name:        "DNS",
+		Description: "The edge DNS zone and the regions that it steers traffic to.",
+	}
+	tagDrills = server.Tag{
+		Name:        "Drills",
+		Description: "Failure drills that exercise the control plane.",
+	}
+	tagEdge = server.Tag{
+		Name:        "Edge",
+		Description: "Enrollment, polling and downloads by nodes.",
+	}
+	tagEvents = server.Tag{
+		Name:        "Events",
+		Description: "Attack events: search, aggregation, streaming and export.",
+	}
+	tagHosts = server.Tag{
+		Name:        "Hosts",
+		Description: "The hostnames that the edge protects for a tenant.",
+	}
+	tagIncidents = server.Tag{
+		Name:        "Incidents",
+		Description: "Service incidents and their status.",
+	}
+	tagIntegrations = server.Tag{
+		Name:        "Integrations",
+		Description: "Delivery of events to external systems, such as webhooks.",
+	}
+	tagIPLists = server.Tag{
+		Name:        "IP lists",
+		Description: "IP list entries, feeds of addresses, and triggers that list addresses automatically.",
+	}
+	tagMasking = server.Tag{
+		Name:        "Masking",
+		Description: "Data masking, and the manifest of the data that leaves the nodes.",
+	}
+	tagNodes = server.Tag{
+		Name:        "Nodes",
+		Description: "Edge nodes, node groups and join tokens.",
+	}
+	tagOrigins = server.Tag{
+		Name:        "Origins",
+		Description: "The servers behind a host and the client certificates presented to them.",
+	}
+	tagReleases = server.Tag{
+		Name:        "Releases",
+		Description: "Signed releases of binaries and managed rules.",
+	}
+	tagRollouts = server.Tag{
+		Name:        "Rollouts",
+		Description: "Staged rollouts, canaries, freezes and kill switches.",
+	}
+	tagRules = server.Tag{
+		Name:        "Rules",
+		Description: "A tenant's WAF rules, their history and tools to test them.",
+	}
+	tagTenants = server.Tag{
+		Name:        "Tenants",
+		Description: "Customer accounts, their update policies and quarantine.",
+	}
+	tagTokens = server.Tag{
+		Name:        "Tokens",
+		Description: "API tokens of operators and tenants.",
+	}
+	tagUsers = server.Tag{
+		Name:        "Users",
+		Description: "Users, roles and the access policy.",
+	}
+)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -32,35 +32,37 @@ func TestAuthorize_DeniesByDefault(t *testing.T) {
 	auditor := fleet.Token{ID: "t3", Role: "auditor", Tenant: "red"}
 	none := fleet.Token{ID: "t4"}
 	for name, test := range map[string]struct {
-		scope  int
+		scope  server.Scope
 		duty   fleet.DutyID
 		token  fleet.Token
 		tenant fleet.TenantID
 		want   error
 	}{
-		"no scope":                         {api.DenyAll, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"unknown scope":                    {api.Unknown, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"no duty":                          {api.Operators, "", operator, "", fleet.ErrDenied},
-		"unknown duty":                     {api.TenantOwn, "D99", red, "red", fleet.ErrDenied},
-		"no token":                         {api.AnyToken, fleet.DutyConsole, fleet.Token{}, "", fleet.ErrUnauthenticated},
-		"unknown role":                     {api.AnyToken, fleet.DutyConsole, auditor, "", fleet.ErrDenied},
-		"unknown role on own tenant":       {api.TenantOwn, fleet.DutyConsole, auditor, "red", fleet.ErrDenied},
-		"no role":                          {api.TenantOwn, fleet.DutyConsole, none, "red", fleet.ErrDenied},
-		"tenant on operator scope":         {api.Operators, fleet.DutyConsole, red, "red", fleet.ErrDenied},
-		"tenant on other tenant":           {api.TenantOwn, fleet.DutyConsole, red, "blue", fleet.ErrNotFound},
-		"tenant on empty tenant":           {api.TenantOwn, fleet.DutyConsole, red, "", fleet.ErrNotFound},
-		"operator on empty tenant":         {api.TenantOwn, fleet.DutyConsole, operator, "", fleet.ErrNotFound},
-		"token on node scope":              {api.NodesOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"token on member scope":            {api.MembersOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"tenant on own tenant":             {api.TenantOwn, fleet.DutyConsole, red, "red", nil},
-		"operator on tenant":               {api.TenantOwn, fleet.DutyConsole, operator, "red", nil},
-		"client duty by vendor":            {api.TenantOwn, fleet.DutyMasking, operator, "red", fleet.ErrDenied},
-		"client duty by client":            {api.TenantOwn, fleet.DutyMasking, red, "red", nil},
-		"vendor duty by vendor":            {api.TenantOwn, fleet.DutyNodeUpdate, operator, "red", nil},
-		"on-premise client duty by vendor": {api.TenantOwn, fleet.DutyNodeUpdate, operator, "blue", fleet.ErrDenied},
-		"vendor duty by client":            {api.TenantOwn, fleet.DutyNodeUpdate, red, "red", fleet.ErrDenied},
+		"no scope":                         {server.DenyAll, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"unknown scope":                    {server.Scope(99), fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"no duty":                          {server.Operators, "", operator, "", fleet.ErrDenied},
+		"unknown duty":                     {server.TenantOwn, "D99", red, "red", fleet.ErrDenied},
+		"no token":                         {server.AnyToken, fleet.DutyConsole, fleet.Token{}, "", fleet.ErrUnauthenticated},
+		"unknown role":                     {server.AnyToken, fleet.DutyConsole, auditor, "", fleet.ErrDenied},
+		"unknown role on own tenant":       {server.TenantOwn, fleet.DutyConsole, auditor, "red", fleet.ErrDenied},
+		"no role":                          {server.TenantOwn, fleet.DutyConsole, none, "red", fleet.ErrDenied},
+		"tenant on operator scope":         {server.Operators, fleet.DutyConsole, red, "red", fleet.ErrDenied},
+		"tenant on other tenant":           {server.TenantOwn, fleet.DutyConsole, red, "blue", fleet.ErrNotFound},
+		"tenant on empty tenant":           {server.TenantOwn, fleet.DutyConsole, red, "", fleet.ErrNotFound},
+		"operator on empty tenant":         {server.TenantOwn, fleet.DutyConsole, operator, "", fleet.ErrNotFound},
+		"token on node scope":              {server.NodesOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"token on member scope":            {server.MembersOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"tenant on own tenant":             {server.TenantOwn, fleet.DutyConsole, red, "red", nil},
+		"operator on tenant":               {server.TenantOwn, fleet.DutyConsole, operator, "red", nil},
+		"client duty by vendor":            {server.TenantOwn, fleet.DutyMasking, operator, "red", fleet.ErrDenied},
+		"client duty by client":            {server.TenantOwn, fleet.DutyMasking, red, "red", nil},
+		"vendor duty by vendor":            {server.TenantOwn, fleet.DutyNodeUpdate, operator, "red", nil},
+		"on-premise client duty by vendor": {server.TenantOwn, fleet.DutyNodeUpdate, operator, "blue", fleet.ErrDenied},
+		"vendor duty by client":            {server.TenantOwn, fleet.DutyNodeUpdate, red, "red", fleet.ErrDenied},
 	} {
-		if err := f.members[0].api.AuthorizeToken(test.scope, test.duty, test.token, test.tenant); !errors.Is(err, test.want) || (err == nil) != (test.want == nil) {
+		op := server.Operation{ID: "made-up", Scope: test.scope, Permission: fleet.PermSelf, Duty: test.duty}
+		err := f.members[0].api.Authorize(op, server.Caller{Token: test.token}, test.tenant)
+		if !errors.Is(err, test.want) || (err == nil) != (test.want == nil) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
 		}
 	}

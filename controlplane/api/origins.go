@@ -18,16 +18,36 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
 func (a *API) registerOrigins() {
-	handle(a, op("origin-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/origins", "List a host's origins with their health and client certificates", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.originList)
-	handle(a, op("origin-certificate-set", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate", "Set the client certificate that nodes present to an origin", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertPut).withStatus(http.StatusOK), a.originCertSet)
-	handle(a, op("origin-certificate-delete", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate/delete", "Remove an origin's client certificate and return it", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertDelete).withStatus(http.StatusOK), a.originCertDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "origin-list", Tag: tagOrigins,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/hosts/{host}/origins",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Hosts, state.OriginCerts},
+		Summary: "List a host's origins with their health and client certificates",
+	}, a.originList)
+	server.Handle(a.Server, server.Operation{
+		ID: "origin-certificate-set", Tag: tagOrigins,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/hosts/{host}/origins/certificate",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeOriginCertPut, Status: http.StatusOK,
+		Summary: "Set the client certificate that nodes present to an origin",
+	}, a.originCertSet)
+	server.Handle(a.Server, server.Operation{
+		ID: "origin-certificate-delete", Tag: tagOrigins,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/hosts/{host}/origins/certificate/delete",
+		Scope: server.TenantOwn, Permission: fleet.PermHostsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeOriginCertDelete, Status: http.StatusOK,
+		Summary: "Remove an origin's client certificate and return it",
+	}, a.originCertDelete)
 }
 
 func (a *API) originList(_ context.Context, in *HostRead) (*Body[apiv1.OriginViews], error) {
@@ -64,7 +84,7 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 		return nil, err
 	}
 	defer clear(key)
-	c, err := retryOnConflict(ctx, func() (fleet.OriginCert, error) {
+	c, err := server.RetryOnConflict(ctx, func() (fleet.OriginCert, error) {
 		h, err := a.host(in.HostPath)
 		if err != nil {
 			return fleet.OriginCert{}, err

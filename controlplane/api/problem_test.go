@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -172,7 +173,7 @@ func TestAccessLog_OmitsSecrets(t *testing.T) {
 func TestReadBody_Timeout(t *testing.T) {
 	f := open(t, 2)
 	for i := range f.members { // a follower times out before forwarding
-		f.members[i].api.SetBodyTimeout(100 * time.Millisecond)
+		f.members[i].api.SetLimits(server.Limits{BodyTimeout: 100 * time.Millisecond})
 		tc := f.tls(nil)
 		tc.NextProtos = []string{"http/1.1"}
 		conn, err := tls.Dial("tcp", f.members[i].addr, tc)

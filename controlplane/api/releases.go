@@ -14,23 +14,75 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
 func (a *API) registerNodeReleases() {
-	handle(a, op("release-list", http.MethodGet, "/v1/releases", "List binary releases, newest first", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.releaseList)
-	handle(a, op("release-repository", http.MethodGet, "/v1/releases/repository", "Get the signed TUF repository of binary releases", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseRepository)
-	handle(a, op("release-publish", http.MethodPost, "/v1/releases", "Publish a signed TUF repository. Publishing does not deploy a release", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).withStatus(http.StatusOK), a.releasePublish)
-	handle(a, op("release-end", http.MethodPost, "/v1/releases/{version}/end-of-life", "Announce a release's end of life", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).withStatus(http.StatusOK), a.releaseEnd)
-	handle(a, op("release-key-list", http.MethodGet, "/v1/release-keys", "List the online keys that sign TUF snapshot and timestamp metadata", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseKeyList)
-	handle(a, op("release-key-create", http.MethodPost, "/v1/release-keys", "Create an online key. It signs once the root metadata lists it", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeEntryPut), a.releaseKeyCreate)
-	handle(a, op("release-files-inventory", http.MethodGet, "/v1/cluster/release-files", "List the release files stored on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFileList)
-	handle(a, op("edge-update", http.MethodGet, "/v1/edge/updates/{name}", "Download TUF metadata or a release descriptor", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally().withNodeLimit(), a.releaseMetadata)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-list", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/releases",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.NodeReleases},
+		Summary: "List binary releases, newest first",
+	}, a.releaseList)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-repository", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/releases/repository",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
+		Watch:   []state.Table{state.NodeReleases},
+		Summary: "Get the signed TUF repository of binary releases",
+	}, a.releaseRepository)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-publish", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/releases",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit: command.TypeNodeReleasesPut, Status: http.StatusOK,
+		Summary:     "Publish a signed TUF repository",
+		Description: "Publishing does not deploy a release.",
+	}, a.releasePublish)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-end", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/releases/{version}/end-of-life",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit: command.TypeNodeReleasesPut, Status: http.StatusOK,
+		Summary: "Announce a release's end of life",
+	}, a.releaseEnd)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-key-list", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/release-keys",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
+		Watch:   []state.Table{state.Entries, state.NodeReleases},
+		Summary: "List the online keys that sign TUF snapshot and timestamp metadata",
+	}, a.releaseKeyList)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-key-create", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/release-keys",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit:       command.TypeEntryPut,
+		Summary:     "Create an online key",
+		Description: "It signs once the root metadata lists it.",
+	}, a.releaseKeyCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-files-inventory", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/cluster/release-files",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal,
+		Summary: "List the release files stored on this member",
+	}, a.releaseFileList)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-update", Tag: tagEdge,
+		Method: http.MethodGet, Path: "/v1/edge/updates/{name}",
+		Scope: server.NodesOnly, Permission: fleet.PermNode, Duty: fleet.DutyNodeCode,
+		Routing: server.RouteLocal, NodeLimited: true,
+		Summary: "Download TUF metadata or a release descriptor",
+	}, a.releaseMetadata)
 	a.registerRings()
 	a.registerReleaseFindings()
 	a.registerReleaseFiles()
@@ -38,20 +90,35 @@ func (a *API) registerNodeReleases() {
 
 // registerReleaseFiles registers the operations that stream release files.
 func (a *API) registerReleaseFiles() {
-	for _, o := range []operation{
-		op("release-file", http.MethodGet, "/v1/release-files/{digest}", "Download a release file", operators, fleet.PermNodesRead, fleet.DutyNodeCode).locally(),
-		op("release-file-copy", http.MethodGet, "/v1/cluster/release-files/{digest}", "Download a release file as a member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(),
-		op("edge-release", http.MethodGet, "/v1/edge/releases/{digest}", "Download a release file as a node", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally(),
-	} {
-		o.longRunning = true
-		handle(a, o, a.releaseFile)
-		a.describeBlob(o.path)
-	}
-	up := op("release-upload", http.MethodPost, "/v1/release-files/{digest}", "Upload a release file before publishing the release", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).locally().withoutIdempotencyKey().withStatus(http.StatusOK)
-	up.upload, up.longRunning = fleet.MaxBinaryBytes, true
-	handle(a, up, a.releaseUpload)
-	post := a.huma.OpenAPI().Paths[up.path].Post
-	post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}}
+	server.Handle(a.Server, server.Operation{
+		ID: "release-file", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/release-files/{digest}",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
+		Routing: server.RouteLocal, LongRunning: true, ResponseTypes: []string{typeBlob}, Ranges: true,
+		Summary: "Download a release file",
+	}, a.releaseFile)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-file-copy", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/cluster/release-files/{digest}",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyCloud,
+		Routing: server.RouteLocal, LongRunning: true, ResponseTypes: []string{typeBlob}, Ranges: true,
+		Summary: "Download a release file as a member",
+	}, a.releaseFile)
+	server.Handle(a.Server, server.Operation{
+		ID: "edge-release", Tag: tagEdge,
+		Method: http.MethodGet, Path: "/v1/edge/releases/{digest}",
+		Scope: server.NodesOnly, Permission: fleet.PermNode, Duty: fleet.DutyNodeCode,
+		Routing: server.RouteLocal, LongRunning: true, ResponseTypes: []string{typeBlob}, Ranges: true,
+		Summary: "Download a release file as a node",
+	}, a.releaseFile)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-upload", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/release-files/{digest}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Routing: server.RouteLocal, NoIdempotencyKey: true, Status: http.StatusOK,
+		UploadLimit: fleet.MaxBinaryBytes, UploadType: typeBlob, LongRunning: true,
+		Summary: "Upload a release file before publishing the release",
+	}, a.releaseUpload)
 }
 
 // published returns the published releases, or fleet.ErrNotFound if there are none.
@@ -216,14 +283,14 @@ func (a *API) releaseFile(ctx context.Context, in *ReleaseFileInput) (*huma.Stre
 		r, w := humago.Unwrap(hc)
 		w.Header().Set("Content-Type", typeBlob)
 		w.Header().Set("ETag", `"`+in.Digest+`"`)
-		http.ServeContent(downloadResponse{w, downloadWriter{ctx, w, http.NewResponseController(w)}}, r, "", time.Time{}, f)
+		http.ServeContent(downloadResponse{w, server.NewDownloadWriter(ctx, w)}, r, "", time.Time{}, f)
 	}}, nil
 }
 
 // downloadResponse is a response that does not time out while the client keeps reading.
 type downloadResponse struct {
 	http.ResponseWriter
-	to downloadWriter
+	to io.Writer
 }
 
 // Write implements http.ResponseWriter.
@@ -241,8 +308,8 @@ func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.St
 			return err
 		})
 		if err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "upload rejected", "request_id", callerOf(ctx).requestID, "err", err)
-			writeProblem(w, problem(err, callerOf(ctx)))
+			a.o.Telemetry.Logger.WarnContext(ctx, "upload rejected", "request_id", server.CallerOf(ctx).RequestID, "err", err)
+			server.WriteError(ctx, w, err)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
@@ -251,8 +318,21 @@ func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.St
 }
 
 func (a *API) registerRings() {
-	handle(a, op("release-promote", http.MethodPost, "/v1/releases/{version}/promote", "Promote a release to the next ring", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).withStatus(http.StatusOK), a.releasePromote)
-	handle(a, op("tenant-update-policy", http.MethodPut, "/v1/tenants/{tenant}/update-policy", "Set the update policy of a tenant with a dedicated node group: ring, maintenance windows, hold and pin", tenantOwn, fleet.PermNodesWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantUpdatePolicy)
+	server.Handle(a.Server, server.Operation{
+		ID: "release-promote", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/releases/{version}/promote",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
+		Audit: command.TypeNodeReleasesPut, Status: http.StatusOK,
+		Summary: "Promote a release to the next ring",
+	}, a.releasePromote)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-update-policy", Tag: tagTenants,
+		Method: http.MethodPut, Path: "/v1/tenants/{tenant}/update-policy",
+		Scope: server.TenantOwn, Permission: fleet.PermNodesWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeTenantPut, Conditional: true,
+		Summary: "Set the update policy of a tenant with a dedicated node group: ring, maintenance windows, " +
+			"hold and pin",
+	}, a.tenantUpdatePolicy)
 }
 
 // ReleasePromoteInput is the request to promote a release.
@@ -272,7 +352,7 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 	if err := rollout.CheckPromotion(v, r, ring); err != nil {
 		return nil, err
 	}
-	overridden, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.IgnoreFindings, callerOf(ctx).reason)
+	overridden, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.IgnoreFindings, server.CallerOf(ctx).Reason)
 	if err != nil {
 		return nil, err
 	}
@@ -293,7 +373,7 @@ func (a *API) tenantUpdatePolicy(ctx context.Context, in *UpdatePolicyInput) (*B
 	if policy.HoldUntil = policy.HoldUntil.UTC(); policy.HoldUntil.After(a.o.Now().Add(fleet.MaxFreeze)) {
 		return nil, fleet.Invalid("hold_until", "a hold must expire: choose a time within the next %d days", int(fleet.MaxFreeze.Hours()/24))
 	}
-	t, err := retryOnConflict(ctx, func() (fleet.Tenant, error) {
+	t, err := server.RetryOnConflict(ctx, func() (fleet.Tenant, error) {
 		t, err := a.tenant(in.tenant())
 		if err != nil {
 			return t, err
@@ -302,15 +382,33 @@ func (a *API) tenantUpdatePolicy(ctx context.Context, in *UpdatePolicyInput) (*B
 			return t, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s shares its nodes and cannot delay updates for other tenants: ask the vendor for a freeze or a dedicated node group", t.ID)
 		}
 		t.Spec.UpdatePolicy = &policy
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: preconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
 
 func (a *API) registerReleaseFindings() {
-	handle(a, op("finding-list", http.MethodGet, "/v1/release-findings", "List vulnerabilities found in binary releases", operators, fleet.PermNodesRead, fleet.DutyVulnerability), a.findingList)
-	handle(a, op("finding-add", http.MethodPost, "/v1/release-findings", "Record a vulnerability in a release", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingPut), a.findingAdd)
-	handle(a, op("finding-close", http.MethodPost, "/v1/release-findings/{release}/{name}/close", "Close a vulnerability finding with a reason", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingClose).withStatus(http.StatusOK), a.findingClose)
+	server.Handle(a.Server, server.Operation{
+		ID: "finding-list", Tag: tagReleases,
+		Method: http.MethodGet, Path: "/v1/release-findings",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyVulnerability,
+		Watch:   []state.Table{state.ReleaseFindings},
+		Summary: "List vulnerabilities found in binary releases",
+	}, a.findingList)
+	server.Handle(a.Server, server.Operation{
+		ID: "finding-add", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/release-findings",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyVulnerability,
+		Audit:   command.TypeReleaseFindingPut,
+		Summary: "Record a vulnerability in a release",
+	}, a.findingAdd)
+	server.Handle(a.Server, server.Operation{
+		ID: "finding-close", Tag: tagReleases,
+		Method: http.MethodPost, Path: "/v1/release-findings/{release}/{name}/close",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyVulnerability,
+		Audit: command.TypeReleaseFindingClose, Status: http.StatusOK,
+		Summary: "Close a vulnerability finding with a reason",
+	}, a.findingClose)
 }
 
 func (a *API) findingList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.ReleaseFinding]], error) {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -14,108 +13,27 @@ import (
 	"sync"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// errTokenRevoked cancels an in-flight request whose token expired or was revoked.
-var errTokenRevoked = fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token has expired or was revoked")
-
-// sessions tracks in-flight reads. Streams and blocking queries can last hours and must end with their token.
-type sessions struct {
-	mu   sync.Mutex
-	last uint64
-	open map[uint64]session
-}
-
-type session struct {
-	token  fleet.TokenID
-	cancel context.CancelCauseFunc
-}
-
-func newSessions() *sessions { return &sessions{open: map[uint64]session{}} }
-
-// add returns a context that is canceled when the token becomes inactive. The caller must call remove.
-func (s *sessions) add(ctx context.Context, token fleet.TokenID) (inner context.Context, remove func()) {
-	inner, cancel := context.WithCancelCause(ctx)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.last++
-	id := s.last
-	s.open[id] = session{token, cancel}
-	return inner, func() {
-		s.mu.Lock()
-		delete(s.open, id)
-		s.mu.Unlock()
-		cancel(nil)
-	}
-}
-
-// sweep cancels the sessions of inactive tokens.
-func (s *sessions) sweep(isActive func(fleet.TokenID) bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	known := map[fleet.TokenID]bool{}
-	for _, o := range s.open {
-		ok, seen := known[o.token]
-		if !seen {
-			ok = isActive(o.token)
-			known[o.token] = ok
-		}
-		if !ok {
-			o.cancel(errTokenRevoked)
-		}
-	}
-}
-
-// withSession ties a read to its token. Mutations recheck the token when they are applied.
-func (a *API) withSession(ctx context.Context, method string, c *caller) (inner context.Context, remove func()) {
-	if c.token.ID == "" || method != http.MethodGet {
-		return ctx, func() {}
-	}
-	return a.sessions.add(ctx, c.token.ID)
-}
-
-func (a *API) sweepSessions() {
-	a.sessions.sweep(func(id fleet.TokenID) bool {
-		_, ok := a.activeToken(id)
-		return ok
-	})
-}
-
-// revocationCause replaces err if the request was canceled because its token became inactive.
-func revocationCause(ctx context.Context, err error) error {
-	if ctx.Err() != nil && errors.Is(context.Cause(ctx), fleet.ErrUnauthenticated) {
-		return context.Cause(ctx)
-	}
-	return err
-}
-
-const (
-	// sweepInterval is how often sessions are checked for expired tokens.
-	sweepInterval = 5 * time.Second
-	// usageFlushInterval is how often token usage is persisted.
-	usageFlushInterval = time.Minute
-)
+// usageFlushInterval is how often token usage is persisted.
+const usageFlushInterval = time.Minute
 
 // Run cancels the sessions of inactive tokens and persists token usage until ctx is done.
 func (a *API) Run(ctx context.Context) error {
-	sweepTick, flushTick := time.NewTicker(sweepInterval), time.NewTicker(usageFlushInterval)
-	defer sweepTick.Stop()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { a.WatchSessions(ctx) })
+	flushTick := time.NewTicker(usageFlushInterval)
 	defer flushTick.Stop()
-	changed := make(chan struct{}, 1)
-	stop := a.watchAccess(ctx, changed)
-	defer stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-changed:
-			a.sweepSessions()
-		case <-sweepTick.C:
-			a.sweepSessions()
 		case <-flushTick.C:
 			if err := a.FlushTokenUsage(ctx); err != nil {
 				a.o.Telemetry.Logger.DebugContext(ctx, "failed to persist token usage", "err", err)
@@ -124,33 +42,24 @@ func (a *API) Run(ctx context.Context) error {
 	}
 }
 
-// watchAccess signals changed whenever tokens or users change. stop waits for the watcher to exit.
-func (a *API) watchAccess(ctx context.Context, changed chan<- struct{}) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for ctx.Err() == nil {
-			ws := a.o.State.Watch(state.Tokens, state.Users)
-			select {
-			case changed <- struct{}{}:
-			default: // a signal is already pending
-			}
-			_ = ws.WatchCtx(ctx) // the loop checks ctx
-		}
-	}()
-	return func() {
-		cancel()
-		<-done
-	}
-}
-
 // settleTimeout is how long a revocation waits for confirmation from the other members.
 const settleTimeout = 3 * time.Second
 
 func (a *API) registerSettle() {
-	handle(a, op("cluster-settle", http.MethodPost, "/v1/cluster/settle", "Wait until this member has applied an index and closed the sessions revoked by it", membersOnly, fleet.PermMember, fleet.DutyAccess).locally().withStatus(http.StatusOK), a.settleLocal)
-	handle(a, op("cluster-token-uses", http.MethodPost, "/v1/cluster/token-uses", "Report token usage to the leader", membersOnly, fleet.PermMember, fleet.DutyAccess).withStatus(http.StatusOK), a.tokenUses)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-settle", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/settle",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyAccess,
+		Routing: server.RouteLocal, Status: http.StatusOK,
+		Summary: "Wait until this member has applied an index and closed the sessions revoked by it",
+	}, a.settleLocal)
+	server.Handle(a.Server, server.Operation{
+		ID: "cluster-token-uses", Tag: tagCluster,
+		Method: http.MethodPost, Path: "/v1/cluster/token-uses",
+		Scope: server.MembersOnly, Permission: fleet.PermMember, Duty: fleet.DutyAccess,
+		Status:  http.StatusOK,
+		Summary: "Report token usage to the leader",
+	}, a.tokenUses)
 }
 
 func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[Empty], error) {
@@ -159,7 +68,7 @@ func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[E
 	for {
 		ws := a.o.State.Watch(state.Applied)
 		if a.view().Index() >= in.Body.Index {
-			a.sweepSessions()
+			a.SweepSessions()
 			return &Body[Empty]{}, nil
 		}
 		if ws.WatchCtx(ctx) != nil {
@@ -171,7 +80,7 @@ func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[E
 // settle waits until every reachable member has applied index, after which none accepts the tokens revoked up to it. An
 // unconfirmed member may still accept them for stale reads until it regains contact with the leader.
 func (a *API) settle(ctx context.Context, index uint64) apiv1.Settled {
-	a.sweepSessions()
+	a.SweepSessions()
 	ctx, cancel := context.WithTimeout(ctx, a.settleTimeout)
 	defer cancel()
 	out := apiv1.Settled{Confirmed: []fleet.MemberID{a.o.Member}, Unconfirmed: []fleet.MemberID{}}
@@ -301,7 +210,7 @@ func (a *API) proposeUses(ctx context.Context, in apiv1.TokenUses) error {
 			b.Uses = append(b.Uses, command.TokenUse{ID: u.ID, At: u.At})
 		}
 	}
-	h := command.Header{Time: now.UTC(), Actor: fleet.Actor{Name: cmp.Or(callerOf(ctx).identity(), "member/"+string(a.o.Member)), Party: fleet.Vendor}}
+	h := command.Header{Time: now.UTC(), Actor: fleet.Actor{Name: cmp.Or(server.CallerOf(ctx).Identity(), "member/"+string(a.o.Member)), Party: fleet.Vendor}}
 	_, err := a.o.Consensus.Propose(ctx, h, b)
 	return err
 }

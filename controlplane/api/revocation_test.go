@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -20,7 +20,7 @@ import (
 func (a testClient) startSlowRequest(method, path, body string) (finish func() int) {
 	a.f.t.Helper()
 	for _, m := range a.f.members {
-		m.api.Limit(api.CallerLimits{Concurrency: 1})
+		m.api.SetLimits(server.Limits{Concurrency: 1})
 	}
 	rd, wr := io.Pipe()
 	reads := make(chan struct{})

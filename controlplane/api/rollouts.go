@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -15,23 +16,87 @@ import (
 )
 
 func (a *API) registerNodeRollouts() {
-	read := func(id, path, summary string) operation {
-		return op(id, http.MethodGet, path, summary, operators, fleet.PermNodesRead, fleet.DutyNodeUpdate)
-	}
-	write := func(id, method, path, summary string, t command.Type) operation {
-		return op(id, method, path, summary, operators, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(t)
-	}
-	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "List rollouts of binaries, managed rules, kill switches and patch plans, newest first. A tenant token sees only its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
-	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "Get a rollout with its nodes, gate verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
-	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "Preview a rollout without starting it", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).withStatus(http.StatusOK), a.rolloutPlan)
-	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
-	handle(a, op("rollout-action", http.MethodPost, "/v1/rollouts/{id}/actions", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).withStatus(http.StatusOK), a.rolloutAction)
-	handle(a, op("node-upgrade", http.MethodPost, "/v1/nodes/upgrade", "Upgrade self-managed nodes to a release", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutStart), a.nodeUpgrade)
-	handle(a, read("rollout-policy-show", "/v1/groups/{name}/updates", "Get a node group's rollout policy and last known good releases"), a.rolloutPolicyShow)
-	handle(a, write("rollout-policy-update", http.MethodPost, "/v1/groups/{name}/updates", "Set a node group's rollout policy", command.TypeRolloutPolicyPut).withStatus(http.StatusOK), a.rolloutPolicyPut)
-	handle(a, read("freeze-list", "/v1/freezes", "List active freezes"), a.freezeList)
-	handle(a, write("freeze-create", http.MethodPost, "/v1/freezes", "Freeze rollouts until a given time, block one release, or pin a group to a release", command.TypeFreezePut), a.freezeCreate)
-	handle(a, write("freeze-delete", http.MethodDelete, "/v1/freezes/{id}", "Lift a freeze", command.TypeFreezeDelete), a.freezeDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-list", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/rollouts",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:       []state.Table{state.NodeRollouts},
+		Summary:     "List rollouts of binaries, managed rules, kill switches and patch plans, newest first",
+		Description: "A tenant token sees only its own.",
+	}, a.rolloutList)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-show", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/rollouts/{id}",
+		Scope: server.AnyToken, Permission: fleet.PermNodesRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.NodeRollouts, state.Freezes, state.Tenants},
+		Summary: "Get a rollout with its nodes, gate verdicts and events",
+	}, a.rolloutShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-plan", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/rollouts/plan",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeUpdate,
+		Status:  http.StatusOK,
+		Summary: "Preview a rollout without starting it",
+	}, a.rolloutPlan)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-start", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/rollouts",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit:    command.TypeNodeRolloutStart,
+		Approval: server.When(isEmergency),
+		Summary:  "Start a rollout",
+	}, a.rolloutStart)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-action", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/rollouts/{id}/actions",
+		Scope: server.AnyToken, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit: command.TypeNodeRolloutAdvance, Status: http.StatusOK,
+		Approval: server.When(a.skipsWaves),
+		Summary:  "Pause, resume, slow, promote, abort, retry or undo a rollout",
+	}, a.rolloutAction)
+	server.Handle(a.Server, server.Operation{
+		ID: "node-upgrade", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/nodes/upgrade",
+		Scope: server.AnyToken, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit:   command.TypeNodeRolloutStart,
+		Summary: "Upgrade self-managed nodes to a release",
+	}, a.nodeUpgrade)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-policy-show", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/groups/{name}/updates",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeUpdate,
+		Watch:   []state.Table{state.Updates},
+		Summary: "Get a node group's rollout policy and last known good releases",
+	}, a.rolloutPolicyShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "rollout-policy-update", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/groups/{name}/updates",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit: command.TypeRolloutPolicyPut, Status: http.StatusOK,
+		Approval: server.When(a.isFasterThanEmergency),
+		Summary:  "Set a node group's rollout policy",
+	}, a.rolloutPolicyPut)
+	server.Handle(a.Server, server.Operation{
+		ID: "freeze-list", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/freezes",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeUpdate,
+		Watch:   []state.Table{state.Freezes},
+		Summary: "List active freezes",
+	}, a.freezeList)
+	server.Handle(a.Server, server.Operation{
+		ID: "freeze-create", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/freezes",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit:   command.TypeFreezePut,
+		Summary: "Freeze rollouts until a given time, block one release, or pin a group to a release",
+	}, a.freezeCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "freeze-delete", Tag: tagRollouts,
+		Method: http.MethodDelete, Path: "/v1/freezes/{id}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeUpdate,
+		Audit:   command.TypeFreezeDelete,
+		Summary: "Lift a freeze",
+	}, a.freezeDelete)
 }
 
 func (a *API) releaseDigest(name string) fleet.Digest {
@@ -57,7 +122,7 @@ func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[apiv1.Page[f
 
 // canSeeRollout reports whether the caller may see r. Customers see only their own rollouts.
 func (a *API) canSeeRollout(ctx context.Context, r fleet.NodeRollout) bool {
-	t := callerOf(ctx).token
+	t := server.CallerOf(ctx).Token
 	return t.Party() != fleet.Client || r.Owner == fleet.Client && a.ownsGroup(t, r.Group)
 }
 
@@ -220,7 +285,7 @@ func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[
 		waves = s.Rollout.Wave + 1
 	}
 	// A running rollout changes constantly, so retry conflicts instead of failing the request.
-	return retryOnConflict(ctx, func() (*Body[fleet.NodeRollout], error) {
+	return server.RetryOnConflict(ctx, func() (*Body[fleet.NodeRollout], error) {
 		if s, err = a.rolloutSnapshot(ctx, in.ID); err != nil {
 			return nil, err
 		}
@@ -228,7 +293,7 @@ func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[
 		if in.Body.Action == "throttle" {
 			c, err = s.Throttle(in.Body.Pace)
 		} else {
-			c, err = s.ApplyAction(rollout.Action(in.Body.Action), waves, callerOf(ctx).reason, a.o.Now().UTC())
+			c, err = s.ApplyAction(rollout.Action(in.Body.Action), waves, server.CallerOf(ctx).Reason, a.o.Now().UTC())
 		}
 		if err != nil {
 			return nil, err
@@ -291,7 +356,7 @@ func (a *API) ownsGroup(t fleet.Token, name fleet.GroupName) bool {
 
 // nodeUpgrade starts a rollout to exactly the nodes that their owner lists.
 func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
-	q, t := in.Body, callerOf(ctx).token
+	q, t := in.Body, server.CallerOf(ctx).Token
 	var group fleet.GroupName
 	var platform string
 	for i, id := range q.Nodes {
@@ -331,9 +396,27 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*B
 }
 
 func (a *API) registerKillSwitches() {
-	handle(a, op("killswitch-list", http.MethodGet, "/v1/killswitches", "List active kill switches", operators, fleet.PermNodesRead, fleet.DutyOperating), a.killSwitchList)
-	handle(a, op("killswitch-on", http.MethodPost, "/v1/killswitches", "Activate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchPut), a.killSwitchOn)
-	handle(a, op("killswitch-off", http.MethodDelete, "/v1/killswitches/{id}", "Deactivate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchDelete), a.killSwitchOff)
+	server.Handle(a.Server, server.Operation{
+		ID: "killswitch-list", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/killswitches",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.KillSwitches},
+		Summary: "List active kill switches",
+	}, a.killSwitchList)
+	server.Handle(a.Server, server.Operation{
+		ID: "killswitch-on", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/killswitches",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit:   command.TypeKillSwitchPut,
+		Summary: "Activate a kill switch, starting with a canary node",
+	}, a.killSwitchOn)
+	server.Handle(a.Server, server.Operation{
+		ID: "killswitch-off", Tag: tagRollouts,
+		Method: http.MethodDelete, Path: "/v1/killswitches/{id}",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit:   command.TypeKillSwitchDelete,
+		Summary: "Deactivate a kill switch, starting with a canary node",
+	}, a.killSwitchOff)
 }
 
 func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.KillSwitch]], error) {
@@ -397,4 +480,20 @@ func (a *API) switches(t fleet.TenantID) []fleet.BundleSwitch {
 		}
 	}
 	return out
+}
+
+// isEmergency reports whether the rollout would reach all nodes within minutes.
+func isEmergency(in *Input[apiv1.RolloutStart]) bool { return in.Body.Emergency }
+
+// skipsWaves reports whether the action promotes a vendor's rollout past more than its current wave.
+func (a *API) skipsWaves(in *RolloutActionInput) bool {
+	if rollout.Action(in.Body.Action) != rollout.ActionPromote {
+		return false
+	}
+	r, _ := a.view().NodeRollout(fleet.RolloutID(in.ID))
+	return in.Body.Waves > r.Wave+1 && r.Owner != fleet.Client
+}
+
+func (a *API) isFasterThanEmergency(in *RolloutPolicyInput) bool {
+	return in.Body.IsFasterThanEmergency(len(a.view().NodesOf(fleet.GroupName(in.Name))))
 }

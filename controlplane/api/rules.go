@@ -12,9 +12,11 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -27,12 +29,49 @@ func (a *API) registerRules() {
 	a.registerLists()
 	a.registerTriggers()
 	a.registerDataManifest()
-	handle(a, op("rule-list", http.MethodGet, "/v1/tenants/{tenant}/rules", "List a tenant's rules", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleList)
-	handle(a, op("rule-create", http.MethodPost, "/v1/tenants/{tenant}/rules", "Create a rule. It is validated with the compiler that the nodes use", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut), a.ruleCreate)
-	handle(a, op("rule-test", http.MethodPost, "/v1/tenants/{tenant}/rules/test", "Test which rules match a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.ruleTest)
-	handle(a, op("rule-show", http.MethodGet, "/v1/tenants/{tenant}/rules/{id}", "Get a rule", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleShow)
-	handle(a, op("rule-delete", http.MethodDelete, "/v1/tenants/{tenant}/rules/{id}", "Delete a rule", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRuleDelete).withRevision(), a.ruleDelete)
-	handle(a, op("ruleset-status", http.MethodGet, "/v1/tenants/{tenant}/ruleset/status", "Get the propagation status of a tenant's configuration across the nodes", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetStatus)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-list", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/rules",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Rules, state.TenantRollouts},
+		Summary: "List a tenant's rules",
+	}, a.ruleList)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-create", Tag: tagRules,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit:       command.TypeRulePut,
+		Summary:     "Create a rule",
+		Description: "It is validated with the compiler that the nodes use.",
+	}, a.ruleCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-test", Tag: tagRules,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules/test",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Status:  http.StatusOK,
+		Summary: "Test which rules match a sample request",
+	}, a.ruleTest)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-show", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/rules/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Rules, state.TenantRollouts},
+		Summary: "Get a rule",
+	}, a.ruleShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-delete", Tag: tagRules,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/rules/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeRuleDelete, Conditional: true,
+		Summary: "Delete a rule",
+	}, a.ruleDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-status", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/ruleset/status",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Watch:   []state.Table{state.Manifests, state.Nodes, state.Tenants, state.TenantRollouts},
+		Summary: "Get the propagation status of a tenant's configuration across the nodes",
+	}, a.rulesetStatus)
 }
 
 // RuleList filters the rule list.
@@ -109,7 +148,7 @@ func (a *API) validateRule(tenant fleet.TenantID, id fleet.RuleID, spec fleet.Ru
 }
 
 func (a *API) ruleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.RuleDelete{ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.RuleDelete{ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
@@ -223,8 +262,18 @@ func percentile[T cmp.Ordered](samples []T, p float64) T {
 // and the audit log, which records every rule before and after each change.
 
 func (a *API) registerRuleHistory() {
-	handle(a, op("ruleset-history", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions", "List the versions of a tenant's rules, newest first", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetHistory)
-	handle(a, op("ruleset-at", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions/{version}", "Get a tenant's rules at a past version", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetAt)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-history", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/ruleset/versions",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Summary: "List the versions of a tenant's rules, newest first",
+	}, a.rulesetHistory)
+	server.Handle(a.Server, server.Operation{
+		ID: "ruleset-at", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/ruleset/versions/{version}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Summary: "Get a tenant's rules at a past version",
+	}, a.rulesetAt)
 }
 
 // maxHistory limits the changes that are undone to reconstruct a version.
@@ -291,7 +340,7 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 				continue
 			}
 			if len(out.Items) == in.Limit {
-				out.Next = itoa(out.Items[in.Limit-1].Version)
+				out.Next = strconv.FormatUint(out.Items[in.Limit-1].Version, 10)
 				return &Body[apiv1.Page[apiv1.RulesetVersion]]{Body: out}, nil
 			}
 			out.Items = append(out.Items, rulesetVersion(e, before, after))

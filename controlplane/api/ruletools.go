@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/events"
@@ -22,11 +23,43 @@ import (
 )
 
 func (a *API) registerRuleSets() {
-	handle(a, op("rule-update", http.MethodPut, "/v1/tenants/{tenant}/rules/{id}", "Replace a rule, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut).withRevision(), a.ruleUpdate)
-	handle(a, op("rule-explain", http.MethodPost, "/v1/tenants/{tenant}/rules/explain", "Explain how a sample request is inspected: mode, conditions, points, rules, masks and outcome", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.ruleExplain)
-	handle(a, op("rule-impact", http.MethodPost, "/v1/tenants/{tenant}/rules/impact", "Estimate the share of last week's events that a false-positive fix would suppress", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK).locally(), a.ruleImpact)
-	handle(a, op("rule-suggest", http.MethodGet, "/v1/tenants/{tenant}/rules/suggestions", "Suggest rules, with evidence, from last week's events and endpoint usage. Nothing is applied", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.ruleSuggest)
-	handle(a, op("rule-import", http.MethodPost, "/v1/tenants/{tenant}/rules/import", "Import rules atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulesImport).withStatus(http.StatusOK), a.ruleImport)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-update", Tag: tagRules,
+		Method: http.MethodPut, Path: "/v1/tenants/{tenant}/rules/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeRulePut, Conditional: true,
+		Summary: "Replace a rule, or create it with If-None-Match: *",
+	}, a.ruleUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-explain", Tag: tagRules,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules/explain",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Status: http.StatusOK,
+		Summary: "Explain how a sample request is inspected: mode, conditions, points, rules, masks and " +
+			"outcome",
+	}, a.ruleExplain)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-impact", Tag: tagRules,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules/impact",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Status: http.StatusOK, Routing: server.RouteLocal,
+		Summary: "Estimate the share of last week's events that a false-positive fix would suppress",
+	}, a.ruleImpact)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-suggest", Tag: tagRules,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/rules/suggestions",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
+		Routing:     server.RouteLocal,
+		Summary:     "Suggest rules, with evidence, from last week's events and endpoint usage",
+		Description: "Nothing is applied.",
+	}, a.ruleSuggest)
+	server.Handle(a.Server, server.Operation{
+		ID: "rule-import", Tag: tagRules,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules/import",
+		Scope: server.TenantOwn, Permission: fleet.PermRulesWrite, Duty: fleet.DutyRules,
+		Audit: command.TypeRulesImport, Status: http.StatusOK,
+		Summary: "Import rules atomically",
+	}, a.ruleImport)
 }
 
 // RuleUpdateInput is the request to replace a rule.
@@ -40,7 +73,7 @@ func (a *API) ruleUpdate(ctx context.Context, in *RuleUpdateInput) (*Body[fleet.
 	if err := a.validateRule(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
-	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
+	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: server.Precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 

@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/subtle"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -13,9 +15,11 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
@@ -27,30 +31,49 @@ const stageBytes = 2 << 20
 func (a *API) registerSnapshots() {
 	a.registerSave()
 	a.registerRestore()
-	handle(a, op("incarnation-list", http.MethodGet, "/v1/cluster/incarnations", "List the cluster incarnations created by restores, recoveries and operators", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.incarnationList)
-	handle(a, op("incarnation-start", http.MethodPost, "/v1/cluster/incarnations", "Start a new incarnation with a statement signed by the recovery key", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeIncarnationStart), a.incarnationStart)
+	server.Handle(a.Server, server.Operation{
+		ID: "incarnation-list", Tag: tagBackups,
+		Method: http.MethodGet, Path: "/v1/cluster/incarnations",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyContinuity,
+		Watch:   []state.Table{state.Incarnations},
+		Summary: "List the cluster incarnations created by restores, recoveries and operators",
+	}, a.incarnationList)
+	server.Handle(a.Server, server.Operation{
+		ID: "incarnation-start", Tag: tagBackups,
+		Method: http.MethodPost, Path: "/v1/cluster/incarnations",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		Audit:   command.TypeIncarnationStart,
+		Summary: "Start a new incarnation with a statement signed by the recovery key",
+	}, a.incarnationStart)
 }
 
 func (a *API) registerSave() {
-	op := op("snapshot-save", http.MethodGet, "/v1/cluster/snapshot", "Download a consistent snapshot of the cluster state. Treat it as a secret", operators, fleet.PermClusterOperate, fleet.DutyContinuity)
-	handle(a, op, func(ctx context.Context, _ *ReadQuery) (*huma.StreamResponse, error) {
-		if err := a.o.Keys.Check(); err != nil {
-			return nil, err
+	server.Handle(a.Server, server.Operation{
+		ID: "snapshot-save", Tag: tagBackups,
+		Method: http.MethodGet, Path: "/v1/cluster/snapshot",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		ResponseTypes: []string{snapshot.MediaType},
+		Summary:       "Download a consistent snapshot of the cluster state",
+		Description:   "Treat it as a secret.",
+	}, a.snapshotSave)
+}
+
+func (a *API) snapshotSave(ctx context.Context, _ *ReadQuery) (*huma.StreamResponse, error) {
+	if err := a.o.Keys.Check(); err != nil {
+		return nil, err
+	}
+	term, _ := a.o.Consensus.Status()
+	source := backup.Source{View: a.view(), Term: term, Member: a.o.Member, Keys: a.o.Keys, Now: a.o.Now()}
+	return &huma.StreamResponse{Body: func(hc huma.Context) {
+		_, w := humago.Unwrap(hc)
+		w.Header().Set("Content-Type", snapshot.MediaType)
+		e, err := backup.Write(server.NewDownloadWriter(ctx, w), source)
+		if err != nil {
+			a.o.Telemetry.Logger.WarnContext(ctx, "failed to send snapshot", "request_id", server.CallerOf(ctx).RequestID, "err", err)
+			panic(http.ErrAbortHandler) // the client must detect the truncation
 		}
-		term, _ := a.o.Consensus.Status()
-		source := backup.Source{View: a.view(), Term: term, Member: a.o.Member, Keys: a.o.Keys, Now: a.o.Now()}
-		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			_, w := humago.Unwrap(hc)
-			w.Header().Set("Content-Type", snapshot.MediaType)
-			e, err := backup.Write(downloadWriter{ctx, w, http.NewResponseController(w)}, source)
-			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "failed to send snapshot", "request_id", callerOf(ctx).requestID, "err", err)
-				panic(http.ErrAbortHandler) // the client must detect the truncation
-			}
-			a.o.Telemetry.Logger.InfoContext(ctx, "snapshot sent", "request_id", callerOf(ctx).requestID, "actor", callerOf(ctx).name(), "index", e.Index, "bytes", e.Bytes)
-		}}, nil
-	})
-	a.huma.OpenAPI().Paths[op.path].Get.Responses["200"].Content = map[string]*huma.MediaType{snapshot.MediaType: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
+		a.o.Telemetry.Logger.InfoContext(ctx, "snapshot sent", "request_id", server.CallerOf(ctx).RequestID, "actor", server.CallerOf(ctx).Name(), "index", e.Index, "bytes", e.Bytes)
+	}}, nil
 }
 
 // RestoreInput holds the headers of a restore request. The body is the snapshot.
@@ -60,39 +83,41 @@ type RestoreInput struct {
 }
 
 func (a *API) registerRestore() {
-	op := op("snapshot-restore", http.MethodPost, "/v1/cluster/restores", "Restore the desired state from a snapshot into a new incarnation", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeClusterRestore).withoutIdempotencyKey()
-	op.upload = snapshot.MaxBytes
-	handle(a, op, func(ctx context.Context, in *RestoreInput) (*huma.StreamResponse, error) {
-		digest, err := contentDigest(in.Digest)
+	server.Handle(a.Server, server.Operation{
+		ID: "snapshot-restore", Tag: tagBackups,
+		Method: http.MethodPost, Path: "/v1/cluster/restores",
+		Scope: server.Operators, Permission: fleet.PermClusterOperate, Duty: fleet.DutyContinuity,
+		Audit: command.TypeClusterRestore, NoIdempotencyKey: true, UploadLimit: snapshot.MaxBytes,
+		UploadType: snapshot.MediaType, ResponseTypes: []string{typeJSON},
+		ResponseSchema: reflect.TypeFor[fleet.IncarnationRecord](),
+		Approval:       server.Always,
+		Summary:        "Restore the desired state from a snapshot into a new incarnation",
+	}, a.snapshotRestore)
+}
+
+func (a *API) snapshotRestore(ctx context.Context, in *RestoreInput) (*huma.StreamResponse, error) {
+	digest, err := server.ContentDigest(in.Digest)
+	if err != nil {
+		return nil, err
+	}
+	statement, err := a.verifyStatement(in.Statement)
+	if err != nil {
+		return nil, err
+	}
+	approved := server.WithUploadApproval(ctx)
+	return &huma.StreamResponse{Body: func(hc huma.Context) {
+		r, w := humago.Unwrap(hc)
+		rec, err := a.restoreBody(ctx, approved, r.Body, digest, statement)
 		if err != nil {
-			return nil, err
+			a.o.Telemetry.Logger.WarnContext(ctx, "restore rejected", "request_id", server.CallerOf(ctx).RequestID, "err", err)
+			server.WriteError(ctx, w, err)
+			return
 		}
-		statement, err := a.verifyStatement(in.Statement)
-		if err != nil {
-			return nil, err
-		}
-		approved := withUploadApproval(ctx)
-		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			r, w := humago.Unwrap(hc)
-			rec, err := a.restoreBody(ctx, approved, r.Body, digest, statement)
-			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "restore rejected", "request_id", callerOf(ctx).requestID, "err", err)
-				writeProblem(w, problem(err, callerOf(ctx)))
-				return
-			}
-			a.o.Telemetry.Logger.WarnContext(ctx, "state restored from a snapshot", "request_id", callerOf(ctx).requestID, "actor", callerOf(ctx).name(), "incarnation", rec.Number)
-			w.Header().Set("Content-Type", "application/json")
-			w.WriteHeader(http.StatusCreated)
-			_ = json.NewEncoder(w).Encode(rec) // a disconnected client can find the record in the incarnation list
-		}}, nil
-	})
-	doc := a.huma.OpenAPI()
-	post := doc.Paths[op.path].Post
-	post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{snapshot.MediaType: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}}
-	schema := doc.Components.Schemas.Schema(reflect.TypeFor[fleet.IncarnationRecord](), true, "IncarnationRecord")
-	post.Responses["201"] = &huma.Response{Description: http.StatusText(http.StatusCreated), Content: map[string]*huma.MediaType{"application/json": {Schema: schema}}}
-	delete(post.Responses, "200")
-	delete(post.Responses, "204")
+		a.o.Telemetry.Logger.WarnContext(ctx, "state restored from a snapshot", "request_id", server.CallerOf(ctx).RequestID, "actor", server.CallerOf(ctx).Name(), "incarnation", rec.Number)
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusCreated)
+		_ = json.NewEncoder(w).Encode(rec) // a disconnected client can find the record in the incarnation list
+	}}, nil
 }
 
 // verifyStatement decodes and verifies an incarnation statement, so that a bad request fails before the upload.
@@ -148,7 +173,7 @@ func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snaps
 	defer func() {
 		if err != nil { // drop the staged parts; the next restore also clears them
 			// the token may have been revoked
-			cleanupCtx := context.WithValue(context.WithoutCancel(ctx), callerKey{}, caller{requestID: callerOf(ctx).requestID})
+			cleanupCtx := server.WithCaller(context.WithoutCancel(ctx), server.Caller{RequestID: server.CallerOf(ctx).RequestID})
 			_, dropErr := propose[any](cleanupCtx, a, command.SnapshotStage{Restore: id})
 			if dropErr != nil {
 				a.o.Telemetry.Logger.WarnContext(ctx, "failed to drop staged restore parts", "restore", id, "err", dropErr)
@@ -192,10 +217,46 @@ func (a *API) incarnationStart(ctx context.Context, in *Input[apiv1.IncarnationS
 }
 
 func (a *API) registerBackups() {
-	handle(a, op("backup-status", http.MethodGet, "/v1/cluster/backups", "Get the status of scheduled backups", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.backupStatus)
+	server.Handle(a.Server, server.Operation{
+		ID: "backup-status", Tag: tagBackups,
+		Method: http.MethodGet, Path: "/v1/cluster/backups",
+		Scope: server.Operators, Permission: fleet.PermClusterRead, Duty: fleet.DutyContinuity,
+		Summary: "Get the status of scheduled backups",
+	}, a.backupStatus)
 }
 
 // backupStatus normally runs on the leader, which takes the backups. A stale read returns the local member's status.
 func (a *API) backupStatus(_ context.Context, _ *ReadQuery) (*Body[fleet.BackupStatus], error) {
 	return &Body[fleet.BackupStatus]{Body: a.o.Backups()}, nil
+}
+
+// spool writes body to a temporary file and verifies its digest. The caller must remove the file.
+func (a *API) spool(body io.Reader, want []byte) (f *os.File, err error) {
+	if f, err = os.CreateTemp(a.o.Scratch, "upload-*"); err != nil {
+		return nil, fleet.NewError(fleet.ErrUnavailable, "", "this member cannot store the upload: %v", err)
+	}
+	sum := sha256.New()
+	_, err = io.Copy(io.MultiWriter(f, sum), body)
+	var tooLarge *http.MaxBytesError
+	switch {
+	case errors.As(err, &tooLarge):
+		err = fleet.NewError(fleet.ErrTooLarge, "body", "the upload exceeds %d bytes", tooLarge.Limit)
+	case err != nil:
+		err = fleet.NewError(fleet.ErrUnavailable, "body", "the upload was interrupted and nothing was changed (%v)", err)
+	case subtle.ConstantTimeCompare(sum.Sum(nil), want) != 1:
+		err = fleet.Invalid("body", "the upload does not match its Content-Digest header and nothing was changed: send it again")
+	}
+	if err == nil {
+		_, err = f.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		removeTemp(f)
+		return nil, err
+	}
+	return f, nil
+}
+
+func removeTemp(f *os.File) {
+	_ = f.Close()
+	_ = os.Remove(f.Name()) // best effort in a temporary directory
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -11,11 +12,41 @@ import (
 )
 
 func (a *API) registerTenants() {
-	handle(a, op("tenant-list", http.MethodGet, "/v1/tenants", "List tenants", operators, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantList)
-	handle(a, op("tenant-create", http.MethodPost, "/v1/tenants", "Create a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut), a.tenantCreate)
-	handle(a, op("tenant-show", http.MethodGet, "/v1/tenants/{tenant}", "Get a tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantShow)
-	handle(a, op("tenant-update", http.MethodPatch, "/v1/tenants/{tenant}", "Update a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantUpdate)
-	handle(a, op("tenant-delete", http.MethodDelete, "/v1/tenants/{tenant}", "Delete a tenant that has no hosts", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantDelete).withRevision(), a.tenantDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-list", Tag: tagTenants,
+		Method: http.MethodGet, Path: "/v1/tenants",
+		Scope: server.Operators, Permission: fleet.PermTenantsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Tenants},
+		Summary: "List tenants",
+	}, a.tenantList)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-create", Tag: tagTenants,
+		Method: http.MethodPost, Path: "/v1/tenants",
+		Scope: server.Operators, Permission: fleet.PermTenantsWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeTenantPut,
+		Summary: "Create a tenant",
+	}, a.tenantCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-show", Tag: tagTenants,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}",
+		Scope: server.TenantOwn, Permission: fleet.PermTenantsRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Tenants},
+		Summary: "Get a tenant",
+	}, a.tenantShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-update", Tag: tagTenants,
+		Method: http.MethodPatch, Path: "/v1/tenants/{tenant}",
+		Scope: server.Operators, Permission: fleet.PermTenantsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeTenantPut, Conditional: true,
+		Summary: "Update a tenant",
+	}, a.tenantUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-delete", Tag: tagTenants,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}",
+		Scope: server.Operators, Permission: fleet.PermTenantsWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeTenantDelete, Conditional: true,
+		Summary: "Delete a tenant that has no hosts",
+	}, a.tenantDelete)
 	a.registerTokens()
 	a.registerCanary()
 	a.registerKillSwitches()
@@ -59,7 +90,7 @@ type TenantUpdateInput struct {
 }
 
 func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fleet.Tenant], error) {
-	t, err := retryOnConflict(ctx, func() (fleet.Tenant, error) {
+	t, err := server.RetryOnConflict(ctx, func() (fleet.Tenant, error) {
 		t, err := a.tenant(in.tenant())
 		if err != nil {
 			return t, err
@@ -70,7 +101,7 @@ func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fl
 		set(&t.Spec.AllowedOrigins, in.Body.AllowedOrigins)
 		set(&t.Spec.EventDays, in.Body.EventDays)
 		set(&t.Spec.AllowedTargets, in.Body.AllowedTargets)
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: preconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
@@ -83,7 +114,7 @@ func set[T any](field, v *T) {
 }
 
 func (a *API) tenantDelete(ctx context.Context, in *TenantPath) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.TenantDelete{ID: in.tenant(), IfRevision: precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.TenantDelete{ID: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
@@ -94,11 +125,41 @@ type TenantList struct {
 }
 
 func (a *API) registerCanary() {
-	handle(a, op("canary-show", http.MethodGet, "/v1/groups/{name}/canary", "Get a node group's canary policy for tenant changes", operators, fleet.PermNodesRead, fleet.DutyOperating), a.canaryShow)
-	handle(a, op("canary-set", http.MethodPost, "/v1/groups/{name}/canary", "Set a node group's canary bake time for tenant changes", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeCanaryPolicyPut).withStatus(http.StatusOK), a.canarySet)
-	handle(a, op("change-list", http.MethodGet, "/v1/changes", "List tenant changes that have not reached every node", operators, fleet.PermTenantsRead, fleet.DutyOperating), a.changeList)
-	handle(a, op("tenant-quarantine", http.MethodPost, "/v1/tenants/{tenant}/quarantine", "Quarantine a tenant, so that its changes are not deployed", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).withStatus(http.StatusOK), a.tenantQuarantine)
-	handle(a, op("tenant-unquarantine", http.MethodPost, "/v1/tenants/{tenant}/unquarantine", "Lift a tenant's quarantine and resume its changes through the canary", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).withStatus(http.StatusOK), a.tenantUnquarantine)
+	server.Handle(a.Server, server.Operation{
+		ID: "canary-show", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/groups/{name}/canary",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.CanaryPolicies},
+		Summary: "Get a node group's canary policy for tenant changes",
+	}, a.canaryShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "canary-set", Tag: tagRollouts,
+		Method: http.MethodPost, Path: "/v1/groups/{name}/canary",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeCanaryPolicyPut, Status: http.StatusOK,
+		Summary: "Set a node group's canary bake time for tenant changes",
+	}, a.canarySet)
+	server.Handle(a.Server, server.Operation{
+		ID: "change-list", Tag: tagRollouts,
+		Method: http.MethodGet, Path: "/v1/changes",
+		Scope: server.Operators, Permission: fleet.PermTenantsRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.TenantRollouts},
+		Summary: "List tenant changes that have not reached every node",
+	}, a.changeList)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-quarantine", Tag: tagTenants,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/quarantine",
+		Scope: server.Operators, Permission: fleet.PermTenantsWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeTenantQuarantine, Status: http.StatusOK,
+		Summary: "Quarantine a tenant, so that its changes are not deployed",
+	}, a.tenantQuarantine)
+	server.Handle(a.Server, server.Operation{
+		ID: "tenant-unquarantine", Tag: tagTenants,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/unquarantine",
+		Scope: server.Operators, Permission: fleet.PermTenantsWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeTenantQuarantine, Status: http.StatusOK,
+		Summary: "Lift a tenant's quarantine and resume its changes through the canary",
+	}, a.tenantUnquarantine)
 }
 
 func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPolicy], error) {

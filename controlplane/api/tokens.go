@@ -2,22 +2,63 @@ package api
 
 import (
 	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
 	"net/http"
+	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *API) registerTokens() {
-	read, write := fleet.PermTokensRead, fleet.PermTokensWrite
-	handle(a, op("token-list", http.MethodGet, "/v1/tenants/{tenant}/tokens", "List a tenant's API tokens", tenantOwn, read, fleet.DutyConsole), a.tokenList)
-	handle(a, op("token-create", http.MethodPost, "/v1/tenants/{tenant}/tokens", "Create an API token for a tenant or one of its users", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.tokenCreate)
-	handle(a, op("token-delete", http.MethodDelete, "/v1/tenants/{tenant}/tokens/{id}", "Revoke a tenant's API token on all members immediately", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.tokenDelete)
-	handle(a, op("operator-token-list", http.MethodGet, "/v1/tokens", "List all API tokens", operators, read, fleet.DutyConsole), a.operatorTokenList)
-	handle(a, op("operator-token-create", http.MethodPost, "/v1/tokens", "Create an operator service token or a token for an operator user", operators, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.operatorTokenCreate)
-	handle(a, op("operator-token-delete", http.MethodDelete, "/v1/tokens/{id}", "Revoke any API token on all members immediately", operators, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.operatorTokenDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "token-list", Tag: tagTokens,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/tokens",
+		Scope: server.TenantOwn, Permission: fleet.PermTokensRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Tokens},
+		Summary: "List a tenant's API tokens",
+	}, a.tokenList)
+	server.Handle(a.Server, server.Operation{
+		ID: "token-create", Tag: tagTokens,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/tokens",
+		Scope: server.TenantOwn, Permission: fleet.PermTokensWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeTokenIssue,
+		Summary: "Create an API token for a tenant or one of its users",
+	}, a.tokenCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "token-delete", Tag: tagTokens,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/tokens/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermTokensWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeTokenDelete,
+		Summary: "Revoke a tenant's API token on all members immediately",
+	}, a.tokenDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-token-list", Tag: tagTokens,
+		Method: http.MethodGet, Path: "/v1/tokens",
+		Scope: server.Operators, Permission: fleet.PermTokensRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Tokens},
+		Summary: "List all API tokens",
+	}, a.operatorTokenList)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-token-create", Tag: tagTokens,
+		Method: http.MethodPost, Path: "/v1/tokens",
+		Scope: server.Operators, Permission: fleet.PermTokensWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeTokenIssue,
+		Summary: "Create an operator service token or a token for an operator user",
+	}, a.operatorTokenCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-token-delete", Tag: tagTokens,
+		Method: http.MethodDelete, Path: "/v1/tokens/{id}",
+		Scope: server.Operators, Permission: fleet.PermTokensWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeTokenDelete,
+		Summary: "Revoke any API token on all members immediately",
+	}, a.operatorTokenDelete)
 }
 
 func (a *API) tokenList(_ context.Context, in *TenantUserQuery) (*Body[apiv1.Page[fleet.Token]], error) {
@@ -68,11 +109,11 @@ func (a *API) createToken(ctx context.Context, t fleet.Token, in apiv1.TokenCrea
 	if t.ExpiresAt, err = a.tokenExpiry(in.TTL, t.Owner != ""); err != nil {
 		return nil, err
 	}
-	c := callerOf(ctx)
-	if t.CreatedBy = c.token.CreatedBy; c.token.IsPersonal() {
-		t.CreatedBy = c.token.Owner
+	c := server.CallerOf(ctx)
+	if t.CreatedBy = c.Token.CreatedBy; c.Token.IsPersonal() {
+		t.CreatedBy = c.Token.Owner
 	}
-	if err := a.requireAll(ctx, "a token with these permissions", a.permissions(t)); err != nil {
+	if err := a.requireAll(ctx, "a token with these permissions", a.view().TokenPermissions(t)); err != nil {
 		return nil, err
 	}
 	return a.issueToken(ctx, command.TokenIssue{}, t)
@@ -111,7 +152,7 @@ func (a *API) issueToken(ctx context.Context, b command.TokenIssue, t fleet.Toke
 }
 
 func (a *API) tokenRotate(ctx context.Context, in *Input[apiv1.TokenRotate]) (*Body[apiv1.TokenCreated], error) {
-	old := callerOf(ctx).token
+	old := server.CallerOf(ctx).Token
 	t := fleet.Token{Role: old.Role, Tenant: old.Tenant, Owner: old.Owner, Permissions: old.Permissions, Comment: old.Comment}
 	ttl, lifetime := in.Body.TTL, old.ExpiresAt.Sub(old.CreatedAt).Round(time.Minute)
 	if ttl == "" && !old.ExpiresAt.IsZero() {
@@ -170,4 +211,26 @@ func (a *API) deleteToken(ctx context.Context, b command.TokenDelete) (*Body[api
 		return nil, err
 	}
 	return &Body[apiv1.Settled]{Body: a.settle(ctx, a.view().Index())}, nil
+}
+
+// newSecret returns a 256-bit random token secret and its hash.
+func newSecret() (secret string, hash []byte) {
+	b := make([]byte, 32)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
+	secret = base64.RawURLEncoding.EncodeToString(b)
+	sum := sha256.Sum256([]byte(secret))
+	return secret, sum[:]
+}
+
+// requireAll prevents privilege escalation: it rejects a caller that lacks any of the needed permissions.
+func (a *API) requireAll(ctx context.Context, action string, needed fleet.PermissionSet) error {
+	missing := a.view().TokenPermissions(server.CallerOf(ctx).Token).Missing(needed)
+	if len(missing) == 0 {
+		return nil
+	}
+	names := make([]string, len(missing))
+	for i, p := range missing {
+		names[i] = string(p)
+	}
+	return fleet.NewError(fleet.ErrDenied, "permission", "%s requires permissions that this token does not have: %s", action, strings.Join(names, ", "))
 }

@@ -6,30 +6,120 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // registerUsers registers the user and role operations for operators and tenants. Offboarding a tenant's users is the
 // customer's duty.
 func (a *API) registerUsers() {
-	read, write := fleet.PermUsersRead, fleet.PermUsersWrite
-	handle(a, op("operator-user-list", http.MethodGet, "/v1/users", "List operator users", operators, read, fleet.DutyAccess), a.operatorUserList)
-	handle(a, op("operator-user-create", http.MethodPost, "/v1/users", "Create an operator user", operators, write, fleet.DutyAccess).changes(command.TypeUserPut), a.operatorUserCreate)
-	handle(a, op("operator-user-show", http.MethodGet, "/v1/users/{id}", "Get an operator user", operators, read, fleet.DutyAccess), a.operatorUserShow)
-	handle(a, op("operator-user-update", http.MethodPatch, "/v1/users/{id}", "Update an operator user's name, email or roles", operators, write, fleet.DutyAccess).changes(command.TypeUserPut).withRevision(), a.operatorUserUpdate)
-	handle(a, op("operator-user-disable", http.MethodPost, "/v1/users/{id}/disable", "Disable an operator user. Their tokens stop working on all members immediately", operators, write, fleet.DutyAccess).changes(command.TypeUserPut).withStatus(http.StatusOK), a.operatorUserDisable)
-	handle(a, op("operator-user-enable", http.MethodPost, "/v1/users/{id}/enable", "Enable a disabled operator user", operators, write, fleet.DutyAccess).changes(command.TypeUserPut).withStatus(http.StatusOK), a.operatorUserEnable)
-	handle(a, op("operator-user-delete", http.MethodDelete, "/v1/users/{id}", "Delete an operator user and their tokens", operators, write, fleet.DutyAccess).changes(command.TypeUserDelete), a.operatorUserDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-list", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/users",
+		Scope: server.Operators, Permission: fleet.PermUsersRead, Duty: fleet.DutyAccess,
+		Watch:   []state.Table{state.Users},
+		Summary: "List operator users",
+	}, a.operatorUserList)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-create", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/users",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit:    command.TypeUserPut,
+		Approval: server.When(a.createsPrivilegedUser),
+		Summary:  "Create an operator user",
+	}, a.operatorUserCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-show", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/users/{id}",
+		Scope: server.Operators, Permission: fleet.PermUsersRead, Duty: fleet.DutyAccess,
+		Watch:   []state.Table{state.Users},
+		Summary: "Get an operator user",
+	}, a.operatorUserShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-update", Tag: tagUsers,
+		Method: http.MethodPatch, Path: "/v1/users/{id}",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit: command.TypeUserPut, Conditional: true,
+		Approval: server.When(a.grantsPrivilegedRoles),
+		Summary:  "Update an operator user's name, email or roles",
+	}, a.operatorUserUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-disable", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/users/{id}/disable",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit: command.TypeUserPut, Status: http.StatusOK,
+		Summary:     "Disable an operator user",
+		Description: "Their tokens stop working on all members immediately.",
+	}, a.operatorUserDisable)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-enable", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/users/{id}/enable",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit: command.TypeUserPut, Status: http.StatusOK,
+		Approval: server.When(a.enablesPrivilegedUser),
+		Summary:  "Enable a disabled operator user",
+	}, a.operatorUserEnable)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-user-delete", Tag: tagUsers,
+		Method: http.MethodDelete, Path: "/v1/users/{id}",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit:   command.TypeUserDelete,
+		Summary: "Delete an operator user and their tokens",
+	}, a.operatorUserDelete)
 
-	handle(a, op("user-list", http.MethodGet, "/v1/tenants/{tenant}/users", "List a tenant's users", tenantOwn, read, fleet.DutyConsole), a.userList)
-	handle(a, op("user-create", http.MethodPost, "/v1/tenants/{tenant}/users", "Create a tenant user", tenantOwn, write, fleet.DutyConsole).changes(command.TypeUserPut), a.userCreate)
-	handle(a, op("user-show", http.MethodGet, "/v1/tenants/{tenant}/users/{id}", "Get a tenant user", tenantOwn, read, fleet.DutyConsole), a.userShow)
-	handle(a, op("user-update", http.MethodPatch, "/v1/tenants/{tenant}/users/{id}", "Update a tenant user's name, email or roles", tenantOwn, write, fleet.DutyConsole).changes(command.TypeUserPut).withRevision(), a.userUpdate)
-	handle(a, op("user-disable", http.MethodPost, "/v1/tenants/{tenant}/users/{id}/disable", "Disable a tenant user. Their tokens stop working on all members immediately", tenantOwn, write, fleet.DutyLeavers).changes(command.TypeUserPut).withStatus(http.StatusOK), a.userDisable)
-	handle(a, op("user-enable", http.MethodPost, "/v1/tenants/{tenant}/users/{id}/enable", "Enable a disabled tenant user", tenantOwn, write, fleet.DutyLeavers).changes(command.TypeUserPut).withStatus(http.StatusOK), a.userEnable)
-	handle(a, op("user-delete", http.MethodDelete, "/v1/tenants/{tenant}/users/{id}", "Delete a tenant user and their tokens", tenantOwn, write, fleet.DutyLeavers).changes(command.TypeUserDelete), a.userDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-list", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/users",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Users},
+		Summary: "List a tenant's users",
+	}, a.userList)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-create", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/users",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeUserPut,
+		Summary: "Create a tenant user",
+	}, a.userCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-show", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/users/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Users},
+		Summary: "Get a tenant user",
+	}, a.userShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-update", Tag: tagUsers,
+		Method: http.MethodPatch, Path: "/v1/tenants/{tenant}/users/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyConsole,
+		Audit: command.TypeUserPut, Conditional: true,
+		Summary: "Update a tenant user's name, email or roles",
+	}, a.userUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-disable", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/users/{id}/disable",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Audit: command.TypeUserPut, Status: http.StatusOK,
+		Summary:     "Disable a tenant user",
+		Description: "Their tokens stop working on all members immediately.",
+	}, a.userDisable)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-enable", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/users/{id}/enable",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Audit: command.TypeUserPut, Status: http.StatusOK,
+		Summary: "Enable a disabled tenant user",
+	}, a.userEnable)
+	server.Handle(a.Server, server.Operation{
+		ID: "user-delete", Tag: tagUsers,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/users/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Audit:   command.TypeUserDelete,
+		Summary: "Delete a tenant user and their tokens",
+	}, a.userDelete)
 	a.registerRoles()
 }
 
@@ -187,7 +277,7 @@ func (a *API) updateUser(ctx context.Context, name string, tenant fleet.TenantID
 
 // editUser applies edit to a user. The caller must have all of the user's permissions, before and after the edit.
 func (a *API) editUser(ctx context.Context, name string, tenant fleet.TenantID, edit func(*fleet.UserSpec)) (fleet.User, error) {
-	return retryOnConflict(ctx, func() (fleet.User, error) {
+	return server.RetryOnConflict(ctx, func() (fleet.User, error) {
 		u, err := a.manageableUser(ctx, name, tenant)
 		if err != nil {
 			return u, err
@@ -196,7 +286,7 @@ func (a *API) editUser(ctx context.Context, name string, tenant fleet.TenantID, 
 		if err := a.requireAll(ctx, "granting these roles", a.view().UserPermissions(u)); err != nil {
 			return u, err
 		}
-		return propose[fleet.User](ctx, a, command.UserPut{Put: preconditionFor(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec})
+		return propose[fleet.User](ctx, a, command.UserPut{Put: server.PreconditionFor(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec})
 	})
 }
 
@@ -209,12 +299,12 @@ func (a *API) setUserDisabled(ctx context.Context, name string, tenant fleet.Ten
 }
 
 func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID) (*Body[apiv1.Settled], error) {
-	_, err := retryOnConflict(ctx, func() (any, error) {
+	_, err := server.RetryOnConflict(ctx, func() (any, error) {
 		u, err := a.manageableUser(ctx, name, tenant)
 		if err != nil {
 			return nil, err
 		}
-		return propose[any](ctx, a, command.UserDelete{ID: u.ID, IfRevision: preconditionFor(ctx, u.Meta).IfRevision})
+		return propose[any](ctx, a, command.UserDelete{ID: u.ID, IfRevision: server.PreconditionFor(ctx, u.Meta).IfRevision})
 	})
 	if err != nil {
 		return nil, err
@@ -223,17 +313,72 @@ func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID
 }
 
 func (a *API) registerRoles() {
-	read, write := fleet.PermUsersRead, fleet.PermUsersWrite
-	handle(a, op("operator-role-list", http.MethodGet, "/v1/roles", "List built-in and custom operator roles", operators, read, fleet.DutyAccess), a.operatorRoleList)
-	handle(a, op("operator-role-create", http.MethodPost, "/v1/roles", "Create a custom operator role", operators, write, fleet.DutyAccess).changes(command.TypeRolePut), a.operatorRoleCreate)
-	handle(a, op("operator-role-delete", http.MethodDelete, "/v1/roles/{id}", "Delete an unassigned operator role", operators, write, fleet.DutyAccess).changes(command.TypeRoleDelete), a.operatorRoleDelete)
-	handle(a, op("role-list", http.MethodGet, "/v1/tenants/{tenant}/roles", "List a tenant's built-in and custom roles", tenantOwn, read, fleet.DutyConsole), a.roleList)
-	handle(a, op("role-create", http.MethodPost, "/v1/tenants/{tenant}/roles", "Create a custom tenant role", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRolePut), a.roleCreate)
-	handle(a, op("role-delete", http.MethodDelete, "/v1/tenants/{tenant}/roles/{id}", "Delete an unassigned tenant role", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRoleDelete), a.roleDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-role-list", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/roles",
+		Scope: server.Operators, Permission: fleet.PermUsersRead, Duty: fleet.DutyAccess,
+		Watch:   []state.Table{state.Roles},
+		Summary: "List built-in and custom operator roles",
+	}, a.operatorRoleList)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-role-create", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/roles",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit:    command.TypeRolePut,
+		Approval: server.When(createsPrivilegedRole),
+		Summary:  "Create a custom operator role",
+	}, a.operatorRoleCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "operator-role-delete", Tag: tagUsers,
+		Method: http.MethodDelete, Path: "/v1/roles/{id}",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit:   command.TypeRoleDelete,
+		Summary: "Delete an unassigned operator role",
+	}, a.operatorRoleDelete)
+	server.Handle(a.Server, server.Operation{
+		ID: "role-list", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/roles",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersRead, Duty: fleet.DutyConsole,
+		Watch:   []state.Table{state.Roles},
+		Summary: "List a tenant's built-in and custom roles",
+	}, a.roleList)
+	server.Handle(a.Server, server.Operation{
+		ID: "role-create", Tag: tagUsers,
+		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/roles",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeRolePut,
+		Summary: "Create a custom tenant role",
+	}, a.roleCreate)
+	server.Handle(a.Server, server.Operation{
+		ID: "role-delete", Tag: tagUsers,
+		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/roles/{id}",
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyConsole,
+		Audit:   command.TypeRoleDelete,
+		Summary: "Delete an unassigned tenant role",
+	}, a.roleDelete)
 
-	handle(a, op("access-show", http.MethodGet, "/v1/access", "Get the access policy", operators, read, fleet.DutyAccess), a.accessShow)
-	handle(a, op("access-update", http.MethodPatch, "/v1/access", "Update the access policy", operators, write, fleet.DutyAccess).changes(command.TypeAccessPut).withRevision(), a.accessUpdate)
-	handle(a, op("token-rotate", http.MethodPost, "/v1/whoami/rotate", "Replace the caller's token with a new token", anyToken, fleet.PermSelf, fleet.DutyConsole).changes(command.TypeTokenIssue).withoutIdempotencyKey(), a.tokenRotate)
+	server.Handle(a.Server, server.Operation{
+		ID: "access-show", Tag: tagUsers,
+		Method: http.MethodGet, Path: "/v1/access",
+		Scope: server.Operators, Permission: fleet.PermUsersRead, Duty: fleet.DutyAccess,
+		Watch:   []state.Table{state.Access},
+		Summary: "Get the access policy",
+	}, a.accessShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "access-update", Tag: tagUsers,
+		Method: http.MethodPatch, Path: "/v1/access",
+		Scope: server.Operators, Permission: fleet.PermUsersWrite, Duty: fleet.DutyAccess,
+		Audit: command.TypeAccessPut, Conditional: true,
+		Approval: server.Always,
+		Summary:  "Update the access policy",
+	}, a.accessUpdate)
+	server.Handle(a.Server, server.Operation{
+		ID: "token-rotate", Tag: tagTokens,
+		Method: http.MethodPost, Path: "/v1/whoami/rotate",
+		Scope: server.AnyToken, Permission: fleet.PermSelf, Duty: fleet.DutyConsole,
+		Audit: command.TypeTokenIssue, NoIdempotencyKey: true,
+		Summary: "Replace the caller's token with a new token",
+	}, a.tokenRotate)
 }
 
 // RoleCreateInput is the request to create a tenant role.
@@ -316,11 +461,33 @@ func (a *API) accessShow(_ context.Context, _ *ReadQuery) (*Body[fleet.AccessPol
 }
 
 func (a *API) accessUpdate(ctx context.Context, in *Input[apiv1.AccessUpdate]) (*Body[fleet.AccessPolicy], error) {
-	p, err := retryOnConflict(ctx, func() (fleet.AccessPolicy, error) {
+	p, err := server.RetryOnConflict(ctx, func() (fleet.AccessPolicy, error) {
 		p := a.view().Access()
 		set(&p.TwoPersonApproval, in.Body.TwoPersonApproval)
 		set(&p.MaxTokenDays, in.Body.MaxTokenDays)
-		return propose[fleet.AccessPolicy](ctx, a, command.AccessPut{IfRevision: preconditionFor(ctx, p.Meta).IfRevision, Policy: p})
+		return propose[fleet.AccessPolicy](ctx, a, command.AccessPut{IfRevision: server.PreconditionFor(ctx, p.Meta).IfRevision, Policy: p})
 	})
 	return &Body[fleet.AccessPolicy]{Body: p}, err
+}
+
+// isPrivileged reports whether the given operator roles can manage access or cluster membership.
+func (a *API) isPrivileged(roles []fleet.RoleName) bool {
+	return fleet.IsPrivileged(a.view().RolePermissions("", roles...))
+}
+
+func (a *API) createsPrivilegedUser(in *Input[apiv1.UserCreate]) bool {
+	return a.isPrivileged(in.Body.Roles)
+}
+
+func (a *API) grantsPrivilegedRoles(in *OperatorUserUpdateInput) bool {
+	return in.Body.Roles != nil && a.isPrivileged(*in.Body.Roles)
+}
+
+func (a *API) enablesPrivilegedUser(in *IDPath) bool {
+	u, _ := a.view().User(fleet.UserID(in.ID))
+	return a.isPrivileged(u.Spec.Roles)
+}
+
+func createsPrivilegedRole(in *Input[apiv1.RoleCreate]) bool {
+	return fleet.IsPrivileged(fleet.NewPermissionSet(in.Body.Permissions...))
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
@@ -14,12 +15,48 @@ import (
 )
 
 func (a *API) registerZone() {
-	handle(a, op("region-list", http.MethodGet, "/v1/regions", "List regions and their node counts", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionList)
-	handle(a, op("region-show", http.MethodGet, "/v1/regions/{name}", "Get a region", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionShow)
-	handle(a, op("region-withdraw", http.MethodPost, "/v1/regions/{name}/withdraw", "Withdraw a region's nodes from DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).withStatus(http.StatusOK), a.regionWithdraw)
-	handle(a, op("region-restore", http.MethodPost, "/v1/regions/{name}/restore", "Restore a region's nodes to DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).withStatus(http.StatusOK), a.regionRestore)
-	handle(a, op("dns-zone", http.MethodGet, "/v1/dns/zone", "Get the edge zone from the leader, or from the responding member if there is no leader", operators, fleet.PermNodesRead, fleet.DutyOperating).leaderFirst(), a.zoneShow)
-	handle(a, op("dns-checks", http.MethodGet, "/v1/dns/checks", "Query every name server of the edge zone over UDP and TCP", operators, fleet.PermNodesRead, fleet.DutyOperating).locally(), a.zoneChecks)
+	server.Handle(a.Server, server.Operation{
+		ID: "region-list", Tag: tagDNS,
+		Method: http.MethodGet, Path: "/v1/regions",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.Regions, state.Nodes, state.DNSSets, state.Groups},
+		Summary: "List regions and their node counts",
+	}, a.regionList)
+	server.Handle(a.Server, server.Operation{
+		ID: "region-show", Tag: tagDNS,
+		Method: http.MethodGet, Path: "/v1/regions/{name}",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Watch:   []state.Table{state.Regions, state.Nodes, state.DNSSets, state.Groups},
+		Summary: "Get a region",
+	}, a.regionShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "region-withdraw", Tag: tagDNS,
+		Method: http.MethodPost, Path: "/v1/regions/{name}/withdraw",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeRegionPut, Status: http.StatusOK,
+		Summary: "Withdraw a region's nodes from DNS",
+	}, a.regionWithdraw)
+	server.Handle(a.Server, server.Operation{
+		ID: "region-restore", Tag: tagDNS,
+		Method: http.MethodPost, Path: "/v1/regions/{name}/restore",
+		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
+		Audit: command.TypeRegionPut, Status: http.StatusOK,
+		Summary: "Restore a region's nodes to DNS",
+	}, a.regionRestore)
+	server.Handle(a.Server, server.Operation{
+		ID: "dns-zone", Tag: tagDNS,
+		Method: http.MethodGet, Path: "/v1/dns/zone",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Routing: server.RouteLeaderFirst,
+		Summary: "Get the edge zone from the leader, or from the responding member if there is no leader",
+	}, a.zoneShow)
+	server.Handle(a.Server, server.Operation{
+		ID: "dns-checks", Tag: tagDNS,
+		Method: http.MethodGet, Path: "/v1/dns/checks",
+		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyOperating,
+		Routing: server.RouteLocal,
+		Summary: "Query every name server of the edge zone over UDP and TCP",
+	}, a.zoneChecks)
 }
 
 // RegionPath identifies a region.

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
@@ -28,7 +28,7 @@ type Solo struct {
 	id     fleet.MemberID
 	store  *state.Store
 	node   *consensus.Node
-	raft   api.Consensus
+	raft   server.Consensus
 }
 
 // OpenSolo opens the member whose log is in dir, isolated from any peers, and records each applied entry in l.

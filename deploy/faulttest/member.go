@@ -22,6 +22,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -76,7 +77,7 @@ type process struct {
 	store *state.Store
 	node  *consensus.Node
 	tel   *observability.Telemetry
-	raft  api.Consensus
+	raft  server.Consensus
 	// api is set once the member has the cluster record.
 	api atomic.Pointer[api.API]
 

@@ -1,14 +1,11 @@
-package api
+package server
 
 import (
 	"context"
 	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/base64"
-	"errors"
 	"io"
 	"net/http"
-	"os"
 	"strings"
 	"time"
 
@@ -23,8 +20,8 @@ type uploadReader struct {
 }
 
 // newUploadReader wraps r's body for a handler that streams it.
-func (a *API) newUploadReader(w http.ResponseWriter, r *http.Request, limit int64) io.ReadCloser {
-	return &uploadReader{http.MaxBytesReader(w, r.Body, limit), http.NewResponseController(w), a.bodyTimeout}
+func (s *Server) newUploadReader(w http.ResponseWriter, r *http.Request, limit int64) io.ReadCloser {
+	return &uploadReader{http.MaxBytesReader(w, r.Body, limit), http.NewResponseController(w), s.limiters.Load().bodyTimeout}
 }
 
 // Read implements io.Reader.
@@ -47,6 +44,11 @@ type downloadWriter struct {
 	rc  *http.ResponseController
 }
 
+// NewDownloadWriter returns a writer to w that times out only if the client stalls. It fails once ctx is done.
+func NewDownloadWriter(ctx context.Context, w http.ResponseWriter) io.Writer {
+	return downloadWriter{ctx, w, http.NewResponseController(w)}
+}
+
 // Write implements io.Writer.
 func (d downloadWriter) Write(p []byte) (int, error) {
 	if d.ctx.Err() != nil {
@@ -56,8 +58,8 @@ func (d downloadWriter) Write(p []byte) (int, error) {
 	return d.w.Write(p)
 }
 
-// contentDigest parses the SHA-256 value of a Content-Digest header (RFC 9530).
-func contentDigest(header string) ([]byte, error) {
+// ContentDigest parses the SHA-256 value of a Content-Digest header (RFC 9530).
+func ContentDigest(header string) ([]byte, error) {
 	for part := range strings.SplitSeq(header, ",") {
 		value, ok := strings.CutPrefix(strings.TrimSpace(part), "sha-256=:")
 		if value, end := strings.CutSuffix(value, ":"); ok && end {
@@ -67,35 +69,4 @@ func contentDigest(header string) ([]byte, error) {
 		}
 	}
 	return nil, fleet.Invalid("Content-Digest", "an upload requires the header 'Content-Digest: sha-256=:<base64>:' (RFC 9530)")
-}
-
-// spool writes body to a temporary file and verifies its digest. The caller must remove the file.
-func (a *API) spool(body io.Reader, want []byte) (f *os.File, err error) {
-	if f, err = os.CreateTemp(a.o.Scratch, "upload-*"); err != nil {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "", "this member cannot store the upload: %v", err)
-	}
-	sum := sha256.New()
-	_, err = io.Copy(io.MultiWriter(f, sum), body)
-	var tooLarge *http.MaxBytesError
-	switch {
-	case errors.As(err, &tooLarge):
-		err = fleet.NewError(fleet.ErrTooLarge, "body", "the upload exceeds %d bytes", tooLarge.Limit)
-	case err != nil:
-		err = fleet.NewError(fleet.ErrUnavailable, "body", "the upload was interrupted and nothing was changed (%v)", err)
-	case subtle.ConstantTimeCompare(sum.Sum(nil), want) != 1:
-		err = fleet.Invalid("body", "the upload does not match its Content-Digest header and nothing was changed: send it again")
-	}
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		removeTemp(f)
-		return nil, err
-	}
-	return f, nil
-}
-
-func removeTemp(f *os.File) {
-	_ = f.Close()
-	_ = os.Remove(f.Name()) // best effort in a temporary directory
 }

@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"cmp"
@@ -25,36 +25,36 @@ var errLeaderFailed = errors.New("the leader returned a server error")
 var errLeaderMoved = errors.New("the member is not the leader")
 
 // forward proxies r to the leader. The body must be buffered so that it can be replayed.
-func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID, c caller, op operation) error {
-	m, ok := a.view().Member(to)
+func (s *Server) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID, c Caller, op Operation) error {
+	m, ok := s.view().Member(to)
 	switch {
-	case !ok && op.routing == routeLeaderFirst:
-		a.mux.ServeHTTP(w, r)
+	case !ok && op.Routing == RouteLeaderFirst:
+		s.mux.ServeHTTP(w, r)
 		return nil
 	case !ok:
-		return notLeader("the leader %s is not known to this member yet; try again", to)
+		return NotLeader("the leader %s is not known to this member yet; try again", to)
 	}
 	out := r
-	if op.routing == routeLeaderFirst {
+	if op.Routing == RouteLeaderFirst {
 		ctx, cancel := context.WithTimeout(r.Context(), leaderFirstTimeout)
 		defer cancel()
 		out = r.WithContext(ctx)
 	}
 	var proxyErr error
-	transport, wait := a.o.Forward, blockingQueryFrom(r.Context())
+	transport, wait := s.o.Forward, blockingQueryFrom(r.Context())
 	if wait != nil {
-		transport = a.o.ForwardBlocking
+		transport = s.o.ForwardBlocking
 	}
 	proxy := &httputil.ReverseProxy{
 		Transport: transport,
-		ErrorLog:  slog.NewLogLogger(a.o.Telemetry.Logger.Handler(), slog.LevelDebug),
+		ErrorLog:  slog.NewLogLogger(s.o.Telemetry.Logger.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.Out.URL.Scheme, p.Out.URL.Host, p.Out.Host = "https", m.API, m.API
-			p.Out.Header.Set(headerForwarded, string(a.o.Member))
-			p.Out.Header.Set(headerSource, c.source)
-			p.Out.Header.Set(headerRequestID, c.requestID)
+			p.Out.Header.Set(headerForwarded, string(s.o.Member))
+			p.Out.Header.Set(headerSource, c.Source)
+			p.Out.Header.Set(headerRequestID, c.RequestID)
 			p.Out.Header.Set(headerTrace, traceparent(r.Context()))
-			p.Out.Header.Set(headerIdentity, c.identity())
+			p.Out.Header.Set(headerIdentity, c.Identity())
 			if wait != nil {
 				p.Out.URL.RawQuery = wait.forwardQuery(p.Out.URL.Query())
 			}
@@ -62,9 +62,9 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 		FlushInterval: -1,
 		ModifyResponse: func(res *http.Response) error {
 			if res.StatusCode == http.StatusUnauthorized {
-				_ = a.recordAuthFailure(&c, nil) // only count the failure; the leader's response is returned
+				_ = s.recordAuthFailure(&c, nil) // only count the failure; the leader's response is returned
 			}
-			if op.routing == routeLeaderFirst && res.StatusCode >= http.StatusInternalServerError {
+			if op.Routing == RouteLeaderFirst && res.StatusCode >= http.StatusInternalServerError {
 				return errLeaderFailed
 			}
 			if res.Header.Get(headerNotLeader) != "" {
@@ -85,11 +85,11 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 	if errors.Is(proxyErr, errLeaderMoved) {
 		level = slog.LevelDebug
 	}
-	a.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id", c.requestID, "err", proxyErr)
-	if op.routing != routeLeaderFirst {
+	s.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id", c.RequestID, "err", proxyErr)
+	if op.Routing != RouteLeaderFirst {
 		var dial *net.OpError
 		if errors.Is(proxyErr, errLeaderMoved) || r.Method == http.MethodGet || errors.As(proxyErr, &dial) && dial.Op == "dial" {
-			return notLeader("the leader %s cannot be reached or has stepped down; try again", to)
+			return NotLeader("the leader %s cannot be reached or has stepped down; try again", to)
 		}
 		return outcomeUnknownError{fleet.NewError(fleet.ErrUnavailable, "", "the leader %s cannot be reached; the outcome of the request is unknown", to)}
 	}
@@ -98,7 +98,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 		return err
 	}
 	r.Body = body
-	a.mux.ServeHTTP(w, r)
+	s.mux.ServeHTTP(w, r)
 	return nil
 }
 
@@ -119,7 +119,7 @@ const (
 // serveOnLeader serves r locally if this member is the leader, and forwards it otherwise. It retries during a
 // leadership change, which hides the change from the caller. Only reads and requests that were certainly not proposed
 // are retried.
-func (a *API) serveOnLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
+func (s *Server) serveOnLeader(w http.ResponseWriter, r *http.Request, c *Caller, op Operation) error {
 	timeout := leaderWaitTimeout
 	if q := blockingQueryFrom(r.Context()); q != nil {
 		timeout += time.Until(q.until)
@@ -127,7 +127,7 @@ func (a *API) serveOnLeader(w http.ResponseWriter, r *http.Request, c *caller, o
 	retryCtx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	for backoff := initialForwardBackoff; ; backoff = min(2*backoff, maxForwardBackoff) {
-		err := a.tryLeader(w, r, c, op)
+		err := s.tryLeader(w, r, c, op)
 		if c.forwarded || !errors.Is(err, fleet.ErrNotLeader) {
 			return err
 		}
@@ -137,16 +137,16 @@ func (a *API) serveOnLeader(w http.ResponseWriter, r *http.Request, c *caller, o
 		case <-time.After(backoff):
 		}
 		if c.unknown { // reauthenticate, because this member may have become the leader
-			fresh := caller{requestID: c.requestID, traceID: c.traceID}
-			_ = a.identify(&fresh, r) // tryLeader reports the error
+			fresh := Caller{RequestID: c.RequestID, traceID: c.traceID}
+			_ = s.identify(&fresh, r) // tryLeader reports the error
 			*c = fresh
 		}
 	}
 }
 
 // tryLeader makes a single attempt. fleet.ErrNotLeader means that nothing was proposed or written.
-func (a *API) tryLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
-	leader, self := a.leader(r.Context(), !c.forwarded)
+func (s *Server) tryLeader(w http.ResponseWriter, r *http.Request, c *Caller, op Operation) error {
+	leader, self := s.Leader(r.Context(), !c.forwarded)
 	r = r.WithContext(context.WithValue(r.Context(), callerKey{}, *c))
 	if r.GetBody != nil {
 		var err error
@@ -156,66 +156,66 @@ func (a *API) tryLeader(w http.ResponseWriter, r *http.Request, c *caller, op op
 	}
 	switch {
 	case !self && leader != "" && !c.forwarded:
-		return a.forward(w, r, leader, *c, op)
+		return s.forward(w, r, leader, *c, op)
 	case !self && c.forwarded:
-		return notLeader("member %s is not the leader", a.o.Member)
+		return NotLeader("member %s is not the leader", s.o.Member)
 	case !self:
 		return fleet.NewError(fleet.ErrUnavailable, "", "the control plane has no leader: read with ?consistency=stale, or retry later")
 	case c.unknown:
-		if err := a.verifyLeader(r.Context()); err != nil {
+		if err := s.verifyLeader(r.Context()); err != nil {
 			return err // the next leader may know the caller
 		}
-		now := caller{requestID: c.requestID}
-		return a.recordAuthFailure(&now, cmp.Or(a.identify(&now, r), error(errCallerJustKnown)))
+		now := Caller{RequestID: c.RequestID}
+		return s.recordAuthFailure(&now, cmp.Or(s.identify(&now, r), error(errCallerJustKnown)))
 	case r.Method == http.MethodGet:
-		return a.serveLinearizable(w, r, op)
+		return s.serveLinearizable(w, r, op)
 	}
-	if err := a.o.Consensus.WaitCaughtUp(r.Context()); err != nil {
+	if err := s.o.Consensus.WaitCaughtUp(r.Context()); err != nil {
 		return asRetryable(err)
 	}
 	t := &attempt{ResponseWriter: w, header: w.Header().Clone()}
-	ctx, err := a.withIdempotency(r.Context(), r, op, *c)
+	ctx, err := s.withIdempotency(r.Context(), r, op, *c)
 	if err != nil {
 		return err
 	}
 	r = r.WithContext(context.WithValue(ctx, attemptKey{}, t))
-	a.mux.ServeHTTP(t, r)
+	s.mux.ServeHTTP(t, r)
 	if t.retry {
-		return notLeader("member %s is no longer the leader", a.o.Member)
+		return NotLeader("member %s is no longer the leader", s.o.Member)
 	}
 	t.commitHeader()
 	return nil
 }
 
 // serveLinearizable serves a linearizable read on the leader.
-func (a *API) serveLinearizable(w http.ResponseWriter, r *http.Request, op operation) error {
+func (s *Server) serveLinearizable(w http.ResponseWriter, r *http.Request, op Operation) error {
 	if err := rejectMaxAge(r); err != nil {
 		return err
 	}
-	return a.serveRead(w, r, op, func() error {
-		index, err := a.o.Consensus.ReadIndex(r.Context())
+	return s.serveRead(w, r, op, func() error {
+		index, err := s.o.Consensus.ReadIndex(r.Context())
 		if err != nil {
 			return asRetryable(err)
 		}
-		a.setIndexHeaders(w, index)
+		s.setIndexHeaders(w, index)
 		return nil
 	})
 }
 
 // verifyLeader returns nil if this member is the leader and has applied everything acknowledged before the call.
-func (a *API) verifyLeader(ctx context.Context) error {
-	_, err := a.o.Consensus.ReadIndex(ctx)
+func (s *Server) verifyLeader(ctx context.Context) error {
+	_, err := s.o.Consensus.ReadIndex(ctx)
 	return asRetryable(err)
 }
 
 // confirmRejection verifies leadership before a mutation is rejected based on local state. A deposed leader may have
 // stale state, so the request is then retried on the new leader.
-func (a *API) confirmRejection(ctx context.Context, err error) error {
+func (s *Server) confirmRejection(ctx context.Context, err error) error {
 	t, ok := ctx.Value(attemptKey{}).(*attempt)
 	if !ok || t.proposed || t.started || errors.Is(err, fleet.ErrNotLeader) {
 		return err
 	}
-	return cmp.Or(a.verifyLeader(ctx), err)
+	return cmp.Or(s.verifyLeader(ctx), err)
 }
 
 // asRetryable marks ErrUnavailable from a step without side effects as safe to retry on the leader.
@@ -226,8 +226,8 @@ func asRetryable(err error) error {
 	return err
 }
 
-// notLeader returns an error after which the request can safely be retried on the leader.
-func notLeader(format string, args ...any) error {
+// NotLeader returns an error after which the request can safely be retried on the leader.
+func NotLeader(format string, args ...any) error {
 	return notLeaderError{fleet.NewError(fleet.ErrUnavailable, "", format, args...)}
 }
 

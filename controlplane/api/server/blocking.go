@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"bytes"
@@ -19,66 +19,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
-
-// blockingTables maps each operation that supports blocking queries to the tables it reads.
-var blockingTables = map[string][]state.Table{
-	"access-show":         {state.Access},
-	"approval-list":       {state.Approvals},
-	"approval-show":       {state.Approvals},
-	"audit-list":          {state.Audit},
-	"drill-list":          {state.Drills},
-	"drill-show":          {state.Drills},
-	"group-list":          {state.Groups},
-	"group-show":          {state.Groups},
-	"cert-list":           {state.Hosts, state.Certificates, state.Orders, state.Revocations, state.Nodes, state.Manifests},
-	"host-certificate":    {state.Hosts, state.Certificates, state.Orders, state.Revocations, state.Nodes, state.Manifests},
-	"host-list":           {state.Hosts},
-	"host-show":           {state.Hosts, state.Clusters, state.Origins, state.TenantRollouts},
-	"incarnation-list":    {state.Incarnations},
-	"node-list":           {state.Nodes, state.NodeReleases, state.ReleaseFindings, state.Groups, state.Tenants},
-	"node-show":           {state.Nodes, state.NodeReleases, state.ReleaseFindings, state.Groups, state.Tenants},
-	"group-keys":          {state.Groups, state.Epochs, state.Tenants, state.Hosts, state.Certificates, state.Clusters},
-	"origin-list":         {state.Hosts, state.OriginCerts},
-	"region-list":         {state.Regions, state.Nodes, state.DNSSets, state.Groups},
-	"region-show":         {state.Regions, state.Nodes, state.DNSSets, state.Groups},
-	"operator-role-list":  {state.Roles},
-	"role-list":           {state.Roles},
-	"operator-token-list": {state.Tokens},
-	"token-list":          {state.Tokens},
-	"operator-user-list":  {state.Users},
-	"operator-user-show":  {state.Users},
-	"user-list":           {state.Users},
-	"user-show":           {state.Users},
-	"rule-list":           {state.Rules, state.TenantRollouts},
-	"rule-show":           {state.Rules, state.TenantRollouts},
-	"ruleset-status":      {state.Manifests, state.Nodes, state.Tenants, state.TenantRollouts},
-	"canary-show":         {state.CanaryPolicies},
-	"change-list":         {state.TenantRollouts},
-	"ruleset-list":        {state.Releases, state.Groups},
-	"release-list":        {state.NodeReleases},
-	"release-repository":  {state.NodeReleases},
-	"release-key-list":    {state.Entries, state.NodeReleases},
-	"iplist-list":         {state.ListEntries},
-	"iplist-check":        {state.ListEntries, state.Feeds},
-	"feed-list":           {state.Feeds},
-	"feed-show":           {state.Feeds},
-	"trigger-list":        {state.Triggers},
-	"trigger-show":        {state.Triggers},
-	"killswitch-list":     {state.KillSwitches},
-	"rollout-list":        {state.NodeRollouts},
-	"rollout-show":        {state.NodeRollouts, state.Freezes, state.Tenants},
-	"rollout-policy-show": {state.Updates},
-	"freeze-list":         {state.Freezes},
-	"finding-list":        {state.ReleaseFindings},
-	"incident-list":       {state.Incidents},
-	"incident-show":       {state.Incidents},
-	"tenant-list":         {state.Tenants},
-	"tenant-show":         {state.Tenants},
-
-	"integration-list":       {state.Integrations, state.IntegrationProgress},
-	"integration-show":       {state.Integrations, state.IntegrationProgress},
-	"integration-deliveries": {state.Integrations, state.IntegrationProgress},
-}
 
 const (
 	// defaultWait and maxWait limit a blocking query. Up to 1/16 is added as jitter.
@@ -107,12 +47,12 @@ func blockingQueryFrom(ctx context.Context) *blockingQuery {
 }
 
 // parseBlockingQuery parses ?index=N&wait=30s. It returns nil if neither is set.
-func parseBlockingQuery(op operation, q url.Values, now time.Time) (*blockingQuery, error) {
-	if !q.Has("index") && !q.Has("wait") || op.method != http.MethodGet {
+func parseBlockingQuery(op Operation, q url.Values, now time.Time) (*blockingQuery, error) {
+	if !q.Has("index") && !q.Has("wait") || op.Method != http.MethodGet {
 		return nil, nil
 	}
-	if blockingTables[op.id] == nil {
-		return nil, fleet.Invalid("query.index", "%s does not support blocking queries: omit index and wait", op.id)
+	if op.Watch == nil {
+		return nil, fleet.Invalid("query.index", "%s does not support blocking queries: omit index and wait", op.ID)
 	}
 	index, err := strconv.ParseUint(q.Get("index"), 10, 64)
 	if err != nil {
@@ -143,8 +83,8 @@ type blockingLimiter struct {
 	perCaller map[string]int
 }
 
-func newBlockingLimiter() *blockingLimiter {
-	return &blockingLimiter{maxTotal: maxBlocking, maxPerCaller: maxBlockingPerCaller, perCaller: map[string]int{}}
+func newBlockingLimiter(total, perCaller int) *blockingLimiter {
+	return &blockingLimiter{maxTotal: total, maxPerCaller: perCaller, perCaller: map[string]int{}}
 }
 
 // acquire takes a slot for the caller, or fails if a limit is reached.
@@ -174,20 +114,20 @@ func (w *blockingLimiter) acquire(key string) (release func(), err error) {
 
 // blockingKey returns the caller's blockingLimiter key. A tenant's tokens share a key, because a tenant can create any
 // number of them.
-func (c caller) blockingKey() string {
-	if key := c.limitKey(); key == "" || c.token.Tenant == "" {
+func (c Caller) blockingKey() string {
+	if key := c.limitKey(); key == "" || c.Token.Tenant == "" {
 		return key
 	}
-	return "tenant/" + string(c.token.Tenant)
+	return "tenant/" + string(c.Token.Tenant)
 }
 
 // startBlocking acquires a slot for a blocking query and extends its write deadline.
-func (a *API) startBlocking(w http.ResponseWriter, r *http.Request, op operation, c *caller) (*http.Request, func(), error) {
+func (s *Server) startBlocking(w http.ResponseWriter, r *http.Request, op Operation, c *Caller) (*http.Request, func(), error) {
 	q, err := parseBlockingQuery(op, r.URL.Query(), time.Now())
 	if err != nil || q == nil {
 		return r, func() {}, err
 	}
-	release, err := a.blockingLimiter.acquire(c.blockingKey())
+	release, err := s.limiters.Load().blocking.acquire(c.blockingKey())
 	if err != nil {
 		return r, nil, err
 	}
@@ -198,36 +138,36 @@ func (a *API) startBlocking(w http.ResponseWriter, r *http.Request, op operation
 
 // serveRead serves a read from local state. A blocking query waits until the response changes or its deadline passes.
 // ensureFresh runs before each evaluation to enforce the requested consistency.
-func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, ensureFresh func() error) error {
+func (s *Server) serveRead(w http.ResponseWriter, r *http.Request, op Operation, ensureFresh func() error) error {
 	q := blockingQueryFrom(r.Context())
 	if q == nil {
 		if err := ensureFresh(); err != nil {
 			return err
 		}
-		a.mux.ServeHTTP(w, r)
+		s.mux.ServeHTTP(w, r)
 		return nil
 	}
 	ctx, cancel := context.WithDeadline(r.Context(), q.until)
 	defer cancel()
-	read, tables := withoutBlockingParams(r), blockingTables[op.id]
+	read, tables := withoutBlockingParams(r), op.Watch
 	var seen *[sha256.Size]byte
 	for {
 		if r.Context().Err() != nil {
 			return revocationCause(r.Context(), r.Context().Err())
 		}
 		// Watch before reading, so that no change is missed.
-		ws := a.o.State.Watch(tables...)
-		ws.Add(a.streams.stopping)
-		last := ctx.Err() != nil || a.isStopping()
-		if !last && q.index > 0 && a.waitIfBehind(ctx, q.index) {
+		ws := s.o.State.Watch(tables...)
+		ws.Add(s.stopping)
+		last := ctx.Err() != nil || s.isStopping()
+		if !last && q.index > 0 && s.waitIfBehind(ctx, q.index) {
 			continue
 		}
 		if err := ensureFresh(); err != nil {
 			return err
 		}
-		changed := a.o.State.ChangedAt(tables...)
+		changed := s.o.State.ChangedAt(tables...)
 		out := &bufferedResponse{header: w.Header().Clone()}
-		a.mux.ServeHTTP(out, read)
+		s.mux.ServeHTTP(out, read)
 		sum := sha256.Sum256(out.body.Bytes())
 		switch {
 		case last, q.index == 0, out.status != http.StatusOK:
@@ -236,7 +176,7 @@ func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, en
 		case seen == nil && changed > q.index:
 			out.send(w)
 			return nil
-		case seen == nil && a.o.State.ChangedAt(tables...) > q.index:
+		case seen == nil && s.o.State.ChangedAt(tables...) > q.index:
 			continue // changed during the read, which may or may not reflect it
 		case seen == nil:
 			seen = &sum // unchanged since the caller's index
@@ -255,10 +195,10 @@ func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, en
 }
 
 // waitIfBehind reports whether this member has not yet applied index. If so, it first waits for the next apply.
-func (a *API) waitIfBehind(ctx context.Context, index uint64) bool {
-	ws := a.o.State.Watch(state.Applied)
-	ws.Add(a.streams.stopping)
-	if a.view().Index() >= index {
+func (s *Server) waitIfBehind(ctx context.Context, index uint64) bool {
+	ws := s.o.State.Watch(state.Applied)
+	ws.Add(s.stopping)
+	if s.view().Index() >= index {
 		return false
 	}
 	_ = ws.WatchCtx(ctx) // the caller checks why it returned
@@ -266,9 +206,9 @@ func (a *API) waitIfBehind(ctx context.Context, index uint64) bool {
 }
 
 // isStopping reports whether the server is shutting down. Blocking queries then return the current state.
-func (a *API) isStopping() bool {
+func (s *Server) isStopping() bool {
 	select {
-	case <-a.streams.stopping:
+	case <-s.stopping:
 		return true
 	default:
 		return false
@@ -314,11 +254,11 @@ func (d *bufferedResponse) send(w http.ResponseWriter) {
 }
 
 // describeBlocking adds the blocking query parameters to the OpenAPI document.
-func (a *API) describeBlocking(op operation) {
-	if blockingTables[op.id] == nil {
+func (s *Server) describeBlocking(op Operation) {
+	if op.Watch == nil {
 		return
 	}
-	spec := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
+	spec := operationOf(s.huma.OpenAPI().Paths[op.Path], op.Method)
 	zero, length := 0.0, 40
 	spec.Parameters = append(spec.Parameters,
 		&huma.Param{

@@ -1,10 +1,9 @@
-package api
+package server
 
 import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -43,14 +41,14 @@ var errReplay = errors.New("already applied with the same idempotency key")
 
 // supportsIdempotencyKey reports whether op accepts an idempotency key. Only token-authenticated mutations do. Node and
 // member operations need none: join tokens are single-use, and status reports are idempotent.
-func (op operation) supportsIdempotencyKey() bool {
-	return op.audit != 0 && !op.noIdempotencyKey && (op.scope == operators || op.scope == tenantOwn || op.scope == anyToken)
+func (op Operation) supportsIdempotencyKey() bool {
+	return op.Audit != 0 && !op.NoIdempotencyKey && (op.Scope == Operators || op.Scope == TenantOwn || op.Scope == AnyToken)
 }
 
 // withIdempotency adds the request's idempotency key to ctx if op supports it. The body must be buffered.
-func (a *API) withIdempotency(ctx context.Context, r *http.Request, op operation, c caller) (context.Context, error) {
+func (s *Server) withIdempotency(ctx context.Context, r *http.Request, op Operation, c Caller) (context.Context, error) {
 	values := r.Header.Values(headerIdempotencyKey)
-	if len(values) == 0 || !op.supportsIdempotencyKey() || c.token.ID == "" {
+	if len(values) == 0 || !op.supportsIdempotencyKey() || c.Token.ID == "" {
 		return ctx, nil
 	}
 	key := strings.TrimSpace(values[0])
@@ -61,7 +59,7 @@ func (a *API) withIdempotency(ctx context.Context, r *http.Request, op operation
 	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || invalid {
 		return ctx, fleet.Invalid(headerIdempotencyKey, "send one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
 	}
-	k := &idempotency{IdempotencyKey: command.IdempotencyKey{Caller: c.idempotencyScope(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
+	k := &idempotency{IdempotencyKey: command.IdempotencyKey{Caller: c.idempotencyScope(), Key: key, Expires: s.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
 	sum := sha256.New()
 	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // hash writes never fail
 	if r.GetBody != nil {
@@ -79,27 +77,27 @@ func (a *API) withIdempotency(ctx context.Context, r *http.Request, op operation
 
 // idempotencyScope returns the namespace of the caller's keys. A tenant's tokens share a namespace, so that a retry can
 // use a rotated token.
-func (c caller) idempotencyScope() string {
-	if c.token.Tenant != "" {
-		return "tenant/" + string(c.token.Tenant)
+func (c Caller) idempotencyScope() string {
+	if c.Token.Tenant != "" {
+		return "tenant/" + string(c.Token.Tenant)
 	}
-	return c.name()
+	return c.Name()
 }
 
 // runIdempotent runs handler, unless the request was already applied under the same key. In that case it fills empty
 // with the stored response. It checks again after an error, which may have been caused by an earlier attempt of the
 // same request.
-func (a *API) runIdempotent(ctx context.Context, empty any, handler func() (any, error)) (any, error) {
+func (s *Server) runIdempotent(ctx context.Context, empty any, handler func() (any, error)) (any, error) {
 	k := idempotencyFrom(ctx)
 	if k == nil {
 		return handler()
 	}
-	if done, err := a.loadStoredResponse(ctx, k, empty); done || err != nil {
+	if done, err := s.loadStoredResponse(ctx, k, empty); done || err != nil {
 		return empty, err
 	}
 	out, err := handler()
 	if err != nil {
-		if done, replayErr := a.loadStoredResponse(ctx, k, empty); done {
+		if done, replayErr := s.loadStoredResponse(ctx, k, empty); done {
 			return empty, replayErr
 		}
 	}
@@ -107,9 +105,9 @@ func (a *API) runIdempotent(ctx context.Context, empty any, handler func() (any,
 }
 
 // loadStoredResponse fills out from the idempotency record, if there is an unexpired record for k.
-func (a *API) loadStoredResponse(ctx context.Context, k *idempotency, out any) (bool, error) {
-	o, ok := a.view().Idempotency(k.Caller, k.Key)
-	if !ok || !a.o.Now().Before(o.Expires) {
+func (s *Server) loadStoredResponse(ctx context.Context, k *idempotency, out any) (bool, error) {
+	o, ok := s.view().Idempotency(k.Caller, k.Key)
+	if !ok || !s.o.Now().Before(o.Expires) {
 		return false, nil
 	}
 	if o.RequestDigest != k.Request {
@@ -118,67 +116,15 @@ func (a *API) loadStoredResponse(ctx context.Context, k *idempotency, out any) (
 	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseDigest {
 		return false, fleet.NewError(fleet.ErrCorrupt, headerIdempotencyKey, "the stored response for the idempotency key is corrupt")
 	}
-	return true, a.restore(ctx, out, o)
-}
-
-// restore rebuilds a response from an idempotency record.
-func (a *API) restore(ctx context.Context, out any, o fleet.IdempotencyRecord) error {
-	b, ok := out.(interface {
-		restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error
-	})
-	if !ok {
-		return fmt.Errorf("a response of type %T cannot be replayed", out)
-	}
-	return b.restore(ctx, a, o)
-}
-
-// secretOmittedNote replaces the secret in a replayed response.
-const secretOmittedNote = "the secret was shown once at creation and is not stored; if it is lost, revoke this token and create another"
-
-func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error {
-	b.Replayed = "true"
-	if len(o.Response) > 0 {
-		if err := json.Unmarshal(o.Response, &b.Body); err != nil {
-			return fmt.Errorf("decode stored response: %w", err)
-		}
-	}
-	switch v := any(&b.Body).(type) {
-	case *apiv1.HostView:
-		v.Records = a.hostView(v.Host).Body.Records
-	case *apiv1.CertificateView:
-		var c fleet.Certificate
-		if err := json.Unmarshal(o.Response, &c); err != nil {
-			return fmt.Errorf("decode stored response: %w", err)
-		}
-		*v = a.fullView(c)
-	case *apiv1.Settled:
-		*v = a.settle(ctx, o.Index)
-	case *apiv1.KEKStatus:
-		*v = a.kekStatus(ctx)
-	case *apiv1.UserRevoked:
-		v.Settled = a.settle(ctx, o.Index)
-	case *apiv1.ReleaseKey:
-		if releaseKeys, err := a.releaseKeys(); err == nil && len(releaseKeys) > 0 {
-			*v = releaseKeys[0]
-		}
-	case *apiv1.TokenCreated:
-		v.Note = secretOmittedNote
-	case *apiv1.IntegrationCreated:
-		if v.Kind == fleet.IntegrationWebhook {
-			v.Note = "the secret was shown once and cannot be shown again; if it is lost, run 'fleetctl integration set " + string(v.ID) + " --rotate-secret'"
-		}
-	case *apiv1.JoinTokenCreated:
-		v.Note = secretOmittedNote
-	}
-	return nil
+	return true, s.o.Replay(ctx, out, o)
 }
 
 // describeIdempotency adds the idempotency headers to the OpenAPI document.
-func (a *API) describeIdempotency(op operation) {
+func (s *Server) describeIdempotency(op Operation) {
 	if !op.supportsIdempotencyKey() {
 		return
 	}
-	spec := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
+	spec := operationOf(s.huma.OpenAPI().Paths[op.Path], op.Method)
 	length := fleet.MaxIdempotencyKeyLength
 	spec.Parameters = append(spec.Parameters, &huma.Param{
 		Name: headerIdempotencyKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",

@@ -1,8 +1,10 @@
-package api
+package server
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"strconv"
@@ -43,7 +45,7 @@ func newProblem(status int, kind, field, detail string) problemError {
 }
 
 // problem converts an error to a response. Internal errors expose only the request and trace IDs.
-func problem(err error, c caller) problemError {
+func problem(err error, c Caller) problemError {
 	var p problemError
 	if !errors.As(err, &p) {
 		k, e := fleet.KindOf(err), fleet.AsError(err)
@@ -52,7 +54,7 @@ func problem(err error, c caller) problemError {
 			p.Field, p.Detail = "", "internal error; search the control plane logs for the request ID"
 		}
 	}
-	p.RequestID, p.TraceID = c.requestID, c.traceID
+	p.RequestID, p.TraceID = c.RequestID, c.traceID
 	p.OutcomeUnknown = errors.Is(err, fleet.ErrOutcomeUnknown)
 	var retry retryError
 	switch {
@@ -98,7 +100,7 @@ func transformError(ctx huma.Context, _ string, v any) (any, error) {
 			p.Detail += " (" + d.Location + ")"
 		}
 	}
-	return problem(p, callerOf(ctx.Context())), nil
+	return problem(p, CallerOf(ctx.Context())), nil
 }
 
 func kindOf(status int) string {
@@ -113,4 +115,17 @@ func kindOf(status int) string {
 		return "timeout"
 	}
 	return "internal"
+}
+
+// WriteError writes err as a problem response. It is for handlers that write their own response.
+func WriteError(ctx context.Context, w http.ResponseWriter, err error) {
+	writeProblem(w, problem(err, CallerOf(ctx)))
+}
+
+// RangeError returns the 416 response to a Range header that is not within a blob of the given size.
+func RangeError(header string, size int) error {
+	detail := fmt.Sprintf("range %.64q is not within the %d bytes of the blob", header, size)
+	p := newProblem(http.StatusRequestedRangeNotSatisfiable, "invalid", "range", detail)
+	p.header.Set("Content-Range", fmt.Sprintf("bytes */%d", size))
+	return p
 }

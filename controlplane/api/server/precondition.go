@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"context"
@@ -20,29 +20,29 @@ const (
 	headerIfNoneMatch = "If-None-Match"
 )
 
-// revisioned is an object with a revision.
-type revisioned interface{ AtRevision() uint64 }
+// Revisioned is an object with a revision.
+type Revisioned interface{ AtRevision() uint64 }
 
-// etag returns the entity tag for a revision.
-func etag(revision uint64) string { return strconv.Quote(itoa(revision)) }
+// ETag returns the entity tag for a revision.
+func ETag(revision uint64) string { return strconv.Quote(strconv.FormatUint(revision, 10)) }
 
 type preconditionKey struct{}
 
 // parsePrecondition parses the request's precondition. If-Match takes an ETag, or * for any revision. A PUT that must
 // create the object sends If-None-Match: *.
-func (op operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
-	if !op.conditional {
+func (op Operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
+	if !op.Conditional {
 		return command.Put{}, nil
 	}
 	match, none := strings.TrimSpace(ctx.Header(headerIfMatch)), strings.TrimSpace(ctx.Header(headerIfNoneMatch))
 	switch {
-	case op.method == http.MethodPut && match == "" && none == "*":
+	case op.Method == http.MethodPut && match == "" && none == "*":
 		return command.Put{Create: true}, nil
 	case none != "":
-		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s requires If-Match, not If-None-Match: %.80q", op.id, none)
+		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s requires If-Match, not If-None-Match: %.80q", op.ID, none)
 	case match == "":
 		return command.Put{}, fleet.NewError(fleet.ErrPreconditionRequired, headerIfMatch,
-			"%s requires a precondition: send If-Match with the object's ETag, or If-Match: * to overwrite any revision%s", op.id, op.createHint())
+			"%s requires a precondition: send If-Match with the object's ETag, or If-Match: * to overwrite any revision%s", op.ID, op.createHint())
 	case match == "*":
 		return command.Put{}, nil
 	}
@@ -56,23 +56,23 @@ func (op operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
 }
 
 // createHint returns the If-None-Match hint for PUT operations.
-func (op operation) createHint() string {
-	if op.method == http.MethodPut {
+func (op Operation) createHint() string {
+	if op.Method == http.MethodPut {
 		return "; If-None-Match: * creates a new object"
 	}
 	return ""
 }
 
-// precondition returns the precondition of a conditional operation.
-func precondition(ctx context.Context) command.Put {
+// Precondition returns the precondition of a conditional operation.
+func Precondition(ctx context.Context) command.Put {
 	put, _ := ctx.Value(preconditionKey{}).(command.Put)
 	return put
 }
 
-// preconditionFor returns the precondition for a read-modify-write: the caller's revision if given, otherwise that of
+// PreconditionFor returns the precondition for a read-modify-write: the caller's revision if given, otherwise that of
 // m.
-func preconditionFor(ctx context.Context, m fleet.Meta) command.Put {
-	put := precondition(ctx)
+func PreconditionFor(ctx context.Context, m fleet.Meta) command.Put {
+	put := Precondition(ctx)
 	if put.IfRevision == 0 {
 		put.IfRevision = m.Revision
 	}
@@ -82,26 +82,26 @@ func preconditionFor(ctx context.Context, m fleet.Meta) command.Put {
 // maxConflictRetries limits the attempts of a read-modify-write.
 const maxConflictRetries = 16
 
-// retryOnConflict runs a read-modify-write, retrying on concurrent modification unless the caller specified a revision.
-func retryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, error) {
+// RetryOnConflict runs a read-modify-write, retrying on concurrent modification unless the caller specified a revision.
+func RetryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, error) {
 	for i := 1; ; i++ {
 		out, err := change()
-		if !errors.Is(err, fleet.ErrChanged) || precondition(ctx).IfRevision != 0 || i == maxConflictRetries || ctx.Err() != nil {
+		if !errors.Is(err, fleet.ErrChanged) || Precondition(ctx).IfRevision != 0 || i == maxConflictRetries || ctx.Err() != nil {
 			return out, err
 		}
 	}
 }
 
 // describePrecondition adds the ETag and precondition headers to the OpenAPI document.
-func (a *API) describePrecondition(op operation, output reflect.Type) {
-	item := a.huma.OpenAPI().Paths[op.path]
-	spec := operationOf(item, op.method)
-	if op.conditional {
+func (s *Server) describePrecondition(op Operation, output reflect.Type) {
+	item := s.huma.OpenAPI().Paths[op.Path]
+	spec := operationOf(item, op.Method)
+	if op.Conditional {
 		spec.Parameters = append(spec.Parameters, &huma.Param{
-			Name: headerIfMatch, In: "header", Required: op.method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
+			Name: headerIfMatch, In: "header", Required: op.Method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
 			Description: "ETag of the object as last read, or * to match any revision.",
 		})
-		if op.method == http.MethodPut {
+		if op.Method == http.MethodPut {
 			spec.Parameters = append(spec.Parameters, &huma.Param{
 				Name: headerIfNoneMatch, In: "header", Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"*"}},
 				Description: "Send * instead of If-Match to create the object. The request fails if it already exists.",
@@ -109,7 +109,7 @@ func (a *API) describePrecondition(op operation, output reflect.Type) {
 		}
 	}
 	body, ok := output.FieldByName("Body")
-	if !ok || !body.Type.Implements(reflect.TypeFor[revisioned]()) {
+	if !ok || !body.Type.Implements(reflect.TypeFor[Revisioned]()) {
 		return
 	}
 	for status, res := range spec.Responses {

@@ -1,6 +1,7 @@
-package api
+package server
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"net/netip"
 	"sync"
@@ -11,9 +12,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// CallerLimits limits the requests of a caller to a member. A caller is a token, a node or an anonymous address. Zero
-// means unlimited.
-type CallerLimits struct {
+// Limits limits the requests to a member. A caller is a token, a node or an anonymous address. Zero means unlimited,
+// unless a field has a default.
+type Limits struct {
 	// Rate is the sustained number of requests per second, and Burst the token bucket size.
 	Rate, Burst int
 	// Concurrency is the maximum number of in-flight requests per caller. Streams and blocking queries have separate
@@ -21,6 +22,38 @@ type CallerLimits struct {
 	Concurrency int
 	// Nodes is the maximum number of in-flight enrollments, renewals, polls and blob downloads across all nodes.
 	Nodes int
+	// Blocking and BlockingPerCaller limit the concurrent blocking queries. They default to 2048 and 128.
+	Blocking, BlockingPerCaller int
+	// BodyTimeout limits the time to receive a request body. It defaults to 10 seconds.
+	BodyTimeout time.Duration
+}
+
+// limiters enforces a set of Limits.
+type limiters struct {
+	callers     *callerLimiter
+	nodes       *nodeLimiter
+	blocking    *blockingLimiter
+	bodyTimeout time.Duration
+}
+
+// SetLimits replaces the limits. Earlier requests do not count toward the new limits.
+func (s *Server) SetLimits(l Limits) {
+	s.limiters.Store(&limiters{
+		callers:     newCallerLimiter(l),
+		nodes:       newNodeLimiter(l.Nodes),
+		blocking:    newBlockingLimiter(cmp.Or(l.Blocking, maxBlocking), cmp.Or(l.BlockingPerCaller, maxBlockingPerCaller)),
+		bodyTimeout: cmp.Or(l.BodyTimeout, bodyTimeout),
+	})
+}
+
+// InFlight returns the number of requests that count toward Limits.Nodes and Limits.Blocking.
+func (s *Server) InFlight() (nodes, blocking int) {
+	l := s.limiters.Load()
+	l.nodes.mu.Lock()
+	defer l.nodes.mu.Unlock()
+	l.blocking.mu.Lock()
+	defer l.blocking.mu.Unlock()
+	return l.nodes.open, l.blocking.total
 }
 
 // maxCallers limits the individually tracked callers. Further callers share a bucket.
@@ -31,7 +64,7 @@ const overflowKey = ""
 
 // callerLimiter enforces the rate and concurrency limits of each caller.
 type callerLimiter struct {
-	limits CallerLimits
+	limits Limits
 
 	mu      sync.Mutex
 	buckets map[string]*callerBucket
@@ -43,22 +76,22 @@ type callerBucket struct {
 	open int
 }
 
-func newCallerLimiter(l CallerLimits) *callerLimiter {
+func newCallerLimiter(l Limits) *callerLimiter {
 	return &callerLimiter{limits: l, buckets: map[string]*callerBucket{}}
 }
 
 // limitKey returns the caller's rate limit key. It is empty for members, which are exempt, and for forwarded requests,
 // which were already counted.
-func (c caller) limitKey() string {
+func (c Caller) limitKey() string {
 	switch {
-	case c.forwarded, c.member != "":
+	case c.forwarded, c.Member != "":
 		return ""
-	case c.token.ID != "":
-		return "token/" + string(c.token.ID)
-	case c.node != "":
-		return "node/" + string(c.node)
+	case c.Token.ID != "":
+		return "token/" + string(c.Token.ID)
+	case c.Node != "":
+		return "node/" + string(c.Node)
 	}
-	p := sourcePrefix(c.source)
+	p := sourcePrefix(c.Source)
 	if p == (netip.Prefix{}) {
 		return "address/unknown"
 	}
@@ -191,15 +224,15 @@ func newAuthLimiter() *authLimiter {
 
 // sourcePrefix returns the prefix that counts as a single source: an IPv4 address or an IPv6 /64.
 func sourcePrefix(source string) netip.Prefix {
-	a, err := netip.ParseAddr(source)
+	addr, err := netip.ParseAddr(source)
 	if err != nil {
 		return netip.Prefix{}
 	}
 	bits := 64
-	if a = a.Unmap().WithZone(""); a.Is4() {
+	if addr = addr.Unmap().WithZone(""); addr.Is4() {
 		bits = 32
 	}
-	p, _ := a.Prefix(bits) // bits is valid for the address
+	p, _ := addr.Prefix(bits) // bits is valid for the address
 	return p
 }
 

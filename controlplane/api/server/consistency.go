@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"net/http"
@@ -17,7 +17,7 @@ const headerAge = "Edgefleet-Age"
 const maxMaxAge = 365 * 24 * time.Hour
 
 // prepareLocalRead enforces max_age for a read from local state and sets the freshness headers.
-func (a *API) prepareLocalRead(w http.ResponseWriter, r *http.Request) error {
+func (s *Server) prepareLocalRead(w http.ResponseWriter, r *http.Request) error {
 	if r.Method != http.MethodGet {
 		return nil
 	}
@@ -25,16 +25,16 @@ func (a *API) prepareLocalRead(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	index := a.view().Index() // a lower bound for the response, read before the age
-	age, known := a.leaderContactAge()
+	index := s.view().Index() // a lower bound for the response, read before the age
+	age, known := s.leaderContactAge()
 	switch {
 	case limit == 0 || known && age <= limit:
 	case !known:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s has had no contact with a leader since startup, so the age of its data is unknown: try another member, or omit max_age", a.o.Member)
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s has had no contact with a leader since startup, so the age of its data is unknown: try another member, or omit max_age", s.o.Member)
 	default:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s last had contact with the leader %s ago, which is more than %s: try another member, or raise max_age", a.o.Member, age.Round(time.Millisecond), limit)
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s last had contact with the leader %s ago, which is more than %s: try another member, or raise max_age", s.o.Member, age.Round(time.Millisecond), limit)
 	}
-	a.setIndexHeaders(w, index)
+	s.setIndexHeaders(w, index)
 	if known {
 		w.Header().Set(headerAge, strconv.FormatInt(age.Milliseconds(), 10))
 	}
@@ -42,10 +42,10 @@ func (a *API) prepareLocalRead(w http.ResponseWriter, r *http.Request) error {
 }
 
 // setIndexHeaders sets the log index and incarnation that the response reflects.
-func (a *API) setIndexHeaders(w http.ResponseWriter, index uint64) {
-	c, _ := a.view().Cluster()
-	w.Header().Set(headerIndex, itoa(index))
-	w.Header().Set(headerIncarnation, itoa(c.Incarnation))
+func (s *Server) setIndexHeaders(w http.ResponseWriter, index uint64) {
+	c, _ := s.view().Cluster()
+	w.Header().Set(headerIndex, strconv.FormatUint(index, 10))
+	w.Header().Set(headerIncarnation, strconv.FormatUint(c.Incarnation, 10))
 }
 
 // rejectMaxAge rejects the max_age parameter on a linearizable read.
@@ -70,13 +70,13 @@ func parseMaxAge(r *http.Request) (time.Duration, error) {
 }
 
 // leaderContactAge returns the time since the last contact with the leader. known is false if there was none.
-func (a *API) leaderContactAge() (age time.Duration, known bool) {
-	s := a.o.OwnStats()
+func (s *Server) leaderContactAge() (age time.Duration, known bool) {
+	stats := s.o.OwnStats()
 	switch {
-	case s.State == "leader":
+	case stats.State == "leader":
 		return 0, true
-	case s.LastContactMS == nil:
+	case stats.LastContactMS == nil:
 		return 0, false
 	}
-	return time.Duration(*s.LastContactMS) * time.Millisecond, true
+	return time.Duration(*stats.LastContactMS) * time.Millisecond, true
 }

@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"bytes"
@@ -35,8 +35,8 @@ const (
 	headerIdentity = "Edgefleet-Identity"
 	// headerRequestID identifies a request in responses, logs and the audit log.
 	headerRequestID = "X-Request-Id"
-	// headerReason carries the reason for a change, for the audit log.
-	headerReason = "Edgefleet-Reason"
+	// HeaderReason carries the reason for a change, for the audit log.
+	HeaderReason = "Edgefleet-Reason"
 	// headerIndex is a log index that a read response is guaranteed to reflect.
 	headerIndex = "Edgefleet-Index"
 	// headerIncarnation is the cluster incarnation that headerIndex belongs to. Indexes are not comparable across a
@@ -45,30 +45,30 @@ const (
 )
 
 // ServeHTTP implements http.Handler. A panic in a handler fails only that request.
-func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	started := a.o.Now()
-	c := &caller{requestID: newRequestID()}
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	started := s.o.Now()
+	c := &Caller{RequestID: randomHex(requestIDLength / 2)}
 	rec := &recorder{ResponseWriter: w}
 	defer func() {
 		v := recover()
 		if v != nil {
-			a.handlePanic(rec, r, c, v)
+			s.handlePanic(rec, r, c, v)
 		}
-		a.logRequest(r, c, rec.Status(), a.o.Now().Sub(started))
+		s.logRequest(r, c, rec.Status(), s.o.Now().Sub(started))
 		if v != nil && rec.status != http.StatusInternalServerError {
 			panic(http.ErrAbortHandler) // the response has started, so abort it visibly
 		}
 	}()
-	ctx, span := a.startSpan(r, c)
+	ctx, span := s.startSpan(r, c)
 	defer span.End()
 	r = r.WithContext(ctx)
 	h := rec.Header()
 	h.Set(headerTrace, traceparent(ctx))
-	h.Set(headerRequestID, c.requestID)
+	h.Set(headerRequestID, c.RequestID)
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
-	if err := a.serve(rec, r, c); err != nil {
-		h.Set(headerRequestID, c.requestID) // may have been replaced by the forwarding member's ID
+	if err := s.serve(rec, r, c); err != nil {
+		h.Set(headerRequestID, c.RequestID) // may have been replaced by the forwarding member's ID
 		if c.forwarded && errors.Is(err, fleet.ErrNotLeader) {
 			h.Set(headerNotLeader, "true")
 		}
@@ -77,72 +77,72 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // serve handles r, or returns an error for the caller to write.
-func (a *API) serve(w http.ResponseWriter, r *http.Request, c *caller) error {
-	authErr := a.identify(c, r)
-	if reason := r.Header.Get(headerReason); len(reason) > fleet.MaxCommentLength || !utf8.ValidString(reason) {
+func (s *Server) serve(w http.ResponseWriter, r *http.Request, c *Caller) error {
+	authErr := s.identify(c, r)
+	if reason := r.Header.Get(HeaderReason); len(reason) > fleet.MaxCommentLength || !utf8.ValidString(reason) {
 		return fleet.NewError(fleet.ErrTooLarge, "reason", "the reason has %d bytes; use at most %d bytes of valid UTF-8", len(reason), fleet.MaxCommentLength)
 	}
-	w.Header().Set(headerRequestID, c.requestID)
+	w.Header().Set(headerRequestID, c.RequestID)
 	for _, name := range []string{headerForwarded, headerSource, headerIdentity} {
 		r.Header.Del(name) // identify has consumed the trusted values
 	}
-	op, err := a.findOperation(w, r)
+	op, err := s.findOperation(w, r)
 	if err != nil {
 		return cmp.Or(authErr, err)
 	}
-	local := a.isLocal(op, r)
+	local := s.isLocal(op, r)
 	if authErr != nil && (local || c.forwarded || !c.unknown) {
-		return a.recordAuthFailure(c, authErr)
+		return s.recordAuthFailure(c, authErr)
 	}
-	if op.scope != public && c.anonymous() {
-		return a.authorize(op, *c, "") // reject before reading the body
+	if op.Scope != Public && c.anonymous() {
+		return s.Authorize(op, *c, "") // reject before reading the body
 	}
-	release, err := a.callerLimiter.acquire(c.limitKey(), op.longRunning || blockingTables[op.id] != nil && r.URL.Query().Has("index"), a.o.Now())
+	release, err := s.limiters.Load().callers.acquire(c.limitKey(), op.LongRunning || op.Watch != nil && r.URL.Query().Has("index"), s.o.Now())
 	if err != nil {
 		return err
 	}
 	defer release()
-	if op.upload > 0 {
-		r.Body = a.newUploadReader(w, r, op.upload)
-	} else if err := a.readBody(w, r); err != nil {
+	if op.UploadLimit > 0 {
+		r.Body = s.newUploadReader(w, r, op.UploadLimit)
+	} else if err := s.readBody(w, r); err != nil {
 		return err
 	}
-	if op.nodeLimited { // after the body is read, so that slow clients do not occupy slots
-		release, err := a.nodeLimiter.acquire(c.limitKey())
+	if op.NodeLimited { // after the body is read, so that slow clients do not occupy slots
+		release, err := s.limiters.Load().nodes.acquire(c.limitKey())
 		if err != nil {
-			a.metrics.nodesRejected.Add(r.Context(), 1)
+			s.metrics.nodesRejected.Add(r.Context(), 1)
 			return err
 		}
 		defer release()
 	}
 	c.request = r
 	trace.SpanFromContext(r.Context()).SetName(op.pattern())
-	ctx, endSession := a.withSession(context.WithValue(r.Context(), callerKey{}, *c), r.Method, c)
+	ctx, endSession := s.withSession(context.WithValue(r.Context(), callerKey{}, *c), r.Method, c)
 	defer endSession()
-	r, releaseBlocking, err := a.startBlocking(w, r.WithContext(ctx), op, c)
+	r, releaseBlocking, err := s.startBlocking(w, r.WithContext(ctx), op, c)
 	if err != nil {
 		return err
 	}
 	defer releaseBlocking()
 	switch {
 	case local:
-		return a.serveRead(w, r, op, func() error { return a.prepareLocalRead(w, r) })
-	case op.routing == routeLeaderFirst:
-		return a.serveLeaderFirst(w, r, *c, op, authErr)
+		return s.serveRead(w, r, op, func() error { return s.prepareLocalRead(w, r) })
+	case op.Routing == RouteLeaderFirst:
+		return s.serveLeaderFirst(w, r, *c, op, authErr)
 	}
-	return a.serveOnLeader(w, r, c, op)
+	return s.serveOnLeader(w, r, c, op)
 }
 
 // serveLeaderFirst forwards r to the leader if possible and otherwise serves it locally.
-func (a *API) serveLeaderFirst(w http.ResponseWriter, r *http.Request, c caller, op operation, authErr error) error {
-	leader, self := a.o.Consensus.Leader()
+func (s *Server) serveLeaderFirst(w http.ResponseWriter, r *http.Request, c Caller, op Operation, authErr error) error {
+	leader, self := s.o.Consensus.Leader()
 	switch {
 	case !self && leader != "" && !c.forwarded:
-		return a.forward(w, r, leader, c, op)
+		return s.forward(w, r, leader, c, op)
 	case authErr != nil:
-		return a.recordAuthFailure(&c, authErr)
+		return s.recordAuthFailure(&c, authErr)
 	}
-	a.mux.ServeHTTP(w, r)
+	s.mux.ServeHTTP(w, r)
 	return nil
 }
 
@@ -150,9 +150,9 @@ func (a *API) serveLeaderFirst(w http.ResponseWriter, r *http.Request, c caller,
 // elections from clients.
 const leaderWaitTimeout = 3 * time.Second
 
-// leader returns the leader's ID and whether it is this member. If wait is set, it waits for an election to finish.
-func (a *API) leader(ctx context.Context, wait bool) (fleet.MemberID, bool) {
-	id, self := a.o.Consensus.Leader()
+// Leader returns the leader's ID and whether it is this member. If wait is set, it waits for an election to finish.
+func (s *Server) Leader(ctx context.Context, wait bool) (fleet.MemberID, bool) {
+	id, self := s.o.Consensus.Leader()
 	if !wait || id != "" {
 		return id, self
 	}
@@ -165,26 +165,26 @@ func (a *API) leader(ctx context.Context, wait bool) (fleet.MemberID, bool) {
 		case <-ctx.Done():
 			return "", false
 		case <-tick.C:
-			id, self = a.o.Consensus.Leader()
+			id, self = s.o.Consensus.Leader()
 		}
 	}
 	return id, self
 }
 
 // findOperation returns the operation for r. It never redirects, because the client would resend its token.
-func (a *API) findOperation(w http.ResponseWriter, r *http.Request) (operation, error) {
-	h, pattern := a.mux.Handler(r)
-	if op, ok := a.ops[pattern]; ok && path.Clean(r.URL.EscapedPath()) == r.URL.EscapedPath() {
+func (s *Server) findOperation(w http.ResponseWriter, r *http.Request) (Operation, error) {
+	h, pattern := s.mux.Handler(r)
+	if op, ok := s.ops[pattern]; ok && path.Clean(r.URL.EscapedPath()) == r.URL.EscapedPath() {
 		return op, nil
 	}
 	probe := &probe{header: http.Header{}}
 	h.ServeHTTP(probe, r)
 	if probe.status != http.StatusMethodNotAllowed {
-		return operation{}, fleet.NewError(fleet.ErrNotFound, "path", "no such path %.200q: /v1/openapi.json describes this API", r.URL.Path)
+		return Operation{}, fleet.NewError(fleet.ErrNotFound, "path", "no such path %.200q: /v1/openapi.json describes this API", r.URL.Path)
 	}
 	allow := probe.header.Get("Allow")
 	w.Header().Set("Allow", allow)
-	return operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method", fmt.Sprintf("method %.20q is not allowed for this path: use %s", r.Method, allow))
+	return Operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method", fmt.Sprintf("method %.20q is not allowed for this path: use %s", r.Method, allow))
 }
 
 // probe captures the mux's response to an unrouted request.
@@ -198,18 +198,18 @@ func (p *probe) Write(b []byte) (int, error) { return len(b), nil }
 func (p *probe) WriteHeader(status int)      { p.status = status }
 
 // isLocal reports whether this member serves r from its own state.
-func (a *API) isLocal(op operation, r *http.Request) bool {
-	return op.routing == routeLocal || op.method == http.MethodGet && r.URL.Query().Get("consistency") == "stale"
+func (s *Server) isLocal(op Operation, r *http.Request) bool {
+	return op.Routing == RouteLocal || op.Method == http.MethodGet && r.URL.Query().Get("consistency") == "stale"
 }
 
 // readBody buffers the request body, enforcing the size and time limits.
-func (a *API) readBody(w http.ResponseWriter, r *http.Request) error {
+func (s *Server) readBody(w http.ResponseWriter, r *http.Request) error {
 	if r.Body == nil || r.Body == http.NoBody {
 		return nil
 	}
 	// Only test recorders lack deadline support.
 	rc := http.NewResponseController(w)
-	_ = rc.SetReadDeadline(time.Now().Add(a.bodyTimeout))
+	_ = rc.SetReadDeadline(time.Now().Add(s.limiters.Load().bodyTimeout))
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	_ = rc.SetReadDeadline(time.Time{})
 	var tooLarge *http.MaxBytesError
@@ -218,7 +218,7 @@ func (a *API) readBody(w http.ResponseWriter, r *http.Request) error {
 		return fleet.NewError(fleet.ErrTooLarge, "body", "the body exceeds %d bytes", maxBody)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
-		return newProblem(http.StatusRequestTimeout, kindOf(http.StatusRequestTimeout), "body", fmt.Sprintf("the body did not arrive within %s", a.bodyTimeout))
+		return newProblem(http.StatusRequestTimeout, kindOf(http.StatusRequestTimeout), "body", fmt.Sprintf("the body did not arrive within %s", s.limiters.Load().bodyTimeout))
 	case err != nil:
 		return newProblem(http.StatusBadRequest, kindOf(http.StatusBadRequest), "body", "the body is truncated")
 	}
@@ -228,11 +228,11 @@ func (a *API) readBody(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-func (a *API) handlePanic(w *recorder, r *http.Request, c *caller, v any) {
+func (s *Server) handlePanic(w *recorder, r *http.Request, c *Caller, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		return
 	}
-	a.o.Telemetry.Logger.ErrorContext(r.Context(), "request panicked", "request_id", c.requestID, "method", r.Method, "path", r.URL.Path,
+	s.o.Telemetry.Logger.ErrorContext(r.Context(), "request panicked", "request_id", c.RequestID, "method", r.Method, "path", r.URL.Path,
 		"panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 	if w.status == 0 {
 		writeProblem(w, problem(fmt.Errorf("panic: %v", v), *c))
@@ -240,10 +240,10 @@ func (a *API) handlePanic(w *recorder, r *http.Request, c *caller, v any) {
 }
 
 // logRequest records the metrics and log entry for a request. It logs neither the query nor any header.
-func (a *API) logRequest(r *http.Request, c *caller, status int, d time.Duration) {
-	a.metrics.observe(r.Context(), r.Method, status, d, r.URL.Query().Has("index"))
-	a.o.Telemetry.Logger.DebugContext(r.Context(), "request", "request_id", c.requestID, "method", r.Method, "path", r.URL.Path,
-		"status", status, "duration", d, "source", c.source, "actor", c.name())
+func (s *Server) logRequest(r *http.Request, c *Caller, status int, d time.Duration) {
+	s.metrics.observe(r.Context(), r.Method, status, d, r.URL.Query().Has("index"))
+	s.o.Telemetry.Logger.DebugContext(r.Context(), "request", "request_id", c.RequestID, "method", r.Method, "path", r.URL.Path,
+		"status", status, "duration", d, "source", c.Source, "actor", c.Name())
 }
 
 // recorder records the response status, which is 0 until the header is written.
@@ -281,9 +281,9 @@ func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 const headerTrace = "Traceparent"
 
 // startSpan starts the request's span, continuing the caller's trace if present, and stores the trace ID in c.
-func (a *API) startSpan(r *http.Request, c *caller) (context.Context, trace.Span) {
+func (s *Server) startSpan(r *http.Request, c *Caller) (context.Context, trace.Span) {
 	ctx := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
-	ctx, span := a.o.Telemetry.Tracer.Start(ctx, r.Method, trace.WithSpanKind(trace.SpanKindServer))
+	ctx, span := s.o.Telemetry.Tracer.Start(ctx, r.Method, trace.WithSpanKind(trace.SpanKindServer))
 	if id := span.SpanContext().TraceID(); id.IsValid() {
 		c.traceID = id.String()
 	}
@@ -319,8 +319,6 @@ func (m metrics) observe(ctx context.Context, method string, status int, d time.
 	}
 	m.seconds.Record(ctx, d.Seconds(), metric.WithAttributes(attribute.String("method", method)))
 }
-
-func itoa(n uint64) string { return strconv.FormatUint(n, 10) }
 
 // maxDepth limits the nesting of a request body. Valid requests have fewer than 8 levels.
 const maxDepth = 32

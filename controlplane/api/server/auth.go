@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"bytes"
@@ -8,7 +8,6 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"crypto/x509"
-	"encoding/base64"
 	"encoding/hex"
 	"encoding/pem"
 	"net"
@@ -22,17 +21,17 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// caller is the identity of a request. At most one of token, node and member is set.
-type caller struct {
-	token     fleet.Token
-	node      fleet.NodeID
-	member    fleet.MemberID
-	source    string
-	requestID string
+// Caller is the identity of a request. At most one of Token, Node and Member is set.
+type Caller struct {
+	Token     fleet.Token
+	Node      fleet.NodeID
+	Member    fleet.MemberID
+	Source    string
+	RequestID string
 	// traceID is the request's W3C Trace Context ID.
 	traceID string
-	// reason is the caller's reason for the audit log.
-	reason string
+	// Reason is the caller's reason for the audit log.
+	Reason string
 	// forwarded reports that another member forwarded the request.
 	forwarded bool
 	// unknown reports that this member does not recognize the token or node. The leader may have newer state.
@@ -40,50 +39,56 @@ type caller struct {
 	// attempted is the ID of the token that this member rejected.
 	attempted fleet.TokenID
 	rejected  bool
-	// approval and approvedBy are set when the request executes an approval.
-	approval   fleet.ApprovalID
-	approvedBy fleet.UserID
+	// Approval and ApprovedBy are set when the request executes an approval.
+	Approval   fleet.ApprovalID
+	ApprovedBy fleet.UserID
 	// request has a buffered body, which is stored if the request needs approval.
 	request *http.Request
 }
 
 type callerKey struct{}
 
-func callerOf(ctx context.Context) caller {
-	c, _ := ctx.Value(callerKey{}).(caller)
+// WithCaller returns a context whose proposals are attributed to c.
+func WithCaller(ctx context.Context, c Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, c)
+}
+
+// CallerOf returns the caller of the request that ctx belongs to.
+func CallerOf(ctx context.Context) Caller {
+	c, _ := ctx.Value(callerKey{}).(Caller)
 	return c
 }
 
-// name returns the caller's actor name for the audit log.
-func (c caller) name() string {
-	if c.token.ID != "" {
-		return "token/" + string(c.token.ID)
+// Name returns the caller's actor name for the audit log.
+func (c Caller) Name() string {
+	if c.Token.ID != "" {
+		return "token/" + string(c.Token.ID)
 	}
-	if id := c.identity(); id != "" {
+	if id := c.Identity(); id != "" {
 		return id
 	}
 	return "anonymous"
 }
 
-// identity returns the identity from the client certificate, or "".
-func (c caller) identity() string {
+// Identity returns the identity from the client certificate, or "".
+func (c Caller) Identity() string {
 	switch {
-	case c.node != "":
-		return "node/" + string(c.node)
-	case c.member != "":
-		return "member/" + string(c.member)
+	case c.Node != "":
+		return "node/" + string(c.Node)
+	case c.Member != "":
+		return "member/" + string(c.Member)
 	}
 	return ""
 }
 
-func (c caller) anonymous() bool { return c.name() == "anonymous" && !c.unknown }
+func (c Caller) anonymous() bool { return c.Name() == "anonymous" && !c.unknown }
 
 // identify authenticates r and fills in c. Invalid credentials are an error, but missing credentials are not.
-func (a *API) identify(c *caller, r *http.Request) error {
-	c.source, _, _ = net.SplitHostPort(r.RemoteAddr)
-	c.reason = sanitizeReason(r.Header.Get(headerReason))
+func (s *Server) identify(c *Caller, r *http.Request) error {
+	c.Source, _, _ = net.SplitHostPort(r.RemoteAddr)
+	c.Reason = sanitizeReason(r.Header.Get(HeaderReason))
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
-		if err := a.fromCertificate(c, r); err != nil {
+		if err := s.fromCertificate(c, r); err != nil {
 			return err
 		}
 	}
@@ -91,27 +96,27 @@ func (a *API) identify(c *caller, r *http.Request) error {
 	if auth == "" {
 		return nil
 	}
-	return a.authenticate(c, auth)
+	return s.authenticate(c, auth)
 }
 
-func (a *API) fromCertificate(c *caller, r *http.Request) error {
+func (s *Server) fromCertificate(c *Caller, r *http.Request) error {
 	id, err := mtls.PeerIdentity(*r.TLS)
 	if err != nil {
 		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was not issued by this cluster")
 	}
-	v := a.view()
+	v := s.view()
 	cluster, _ := v.Cluster()
 	leaf := r.TLS.VerifiedChains[0][0]
 	switch {
 	case id.Cluster != cluster.ID:
 		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate belongs to another cluster")
-	case a.o.Now().After(leaf.NotAfter): // a connection can outlive its certificate
+	case s.o.Now().After(leaf.NotAfter): // a connection can outlive its certificate
 		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate has expired: reconnect with a new one")
 	case id.Node != "" && !signedBy(r.TLS.VerifiedChains, cluster.NodeCA), id.Member != "" && !signedBy(r.TLS.VerifiedChains, cluster.MemberCA):
 		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was issued by the wrong CA for its identity")
 	}
-	c.node, c.member = id.Node, id.Member
-	forwarded := c.member != "" && r.Header.Get(headerForwarded) != ""
+	c.Node, c.Member = id.Node, id.Member
+	forwarded := c.Member != "" && r.Header.Get(headerForwarded) != ""
 	if _, removed := v.RemovedMember(id.Member, id.Join); removed {
 		if forwarded { // the original caller is not at fault
 			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s was removed from the cluster: try another member", id.Member)
@@ -119,38 +124,38 @@ func (a *API) fromCertificate(c *caller, r *http.Request) error {
 		return fleet.NewError(fleet.ErrDenied, "certificate", "member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id.Member)
 	}
 	if forwarded {
-		if _, known := v.Member(c.member); !known {
-			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s is not a known member: try another member", c.member)
+		if _, known := v.Member(c.Member); !known {
+			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s is not a known member: try another member", c.Member)
 		}
 		c.trustForwarded(r.Header)
 	}
-	return a.checkNode(c)
+	return s.checkNode(c)
 }
 
 // trustForwarded adopts the source address, request ID and verified identity from a forwarding member's headers.
-func (c *caller) trustForwarded(h http.Header) {
-	c.forwarded, c.source, c.member = true, h.Get(headerSource), ""
+func (c *Caller) trustForwarded(h http.Header) {
+	c.forwarded, c.Source, c.Member = true, h.Get(headerSource), ""
 	if v := h.Get(headerRequestID); len(v) == requestIDLength {
-		c.requestID = v
+		c.RequestID = v
 	}
 	switch kind, id, _ := strings.Cut(h.Get(headerIdentity), "/"); kind {
 	case "node":
-		c.node = fleet.NodeID(id)
+		c.Node = fleet.NodeID(id)
 	case "member":
-		c.member = fleet.MemberID(id)
+		c.Member = fleet.MemberID(id)
 	}
 }
 
-func (a *API) checkNode(c *caller) error {
-	if c.node == "" {
+func (s *Server) checkNode(c *Caller) error {
+	if c.Node == "" {
 		return nil
 	}
-	n, ok := a.view().Node(c.node)
+	n, ok := s.view().Node(c.Node)
 	if ok {
 		return n.CheckAccess()
 	}
 	c.unknown = true
-	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it again with a new join token", c.node)
+	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it again with a new join token", c.Node)
 }
 
 // maxReason is the maximum length of a reason in bytes.
@@ -180,18 +185,18 @@ func signedBy(chains [][]*x509.Certificate, ca string) bool {
 
 // authenticate verifies the bearer token in header. All failures have the same message and timing. A follower forwards
 // them to the leader, which may know a newer token.
-func (a *API) authenticate(c *caller, header string) error {
-	now := a.o.Now()
-	if err := a.authLimiter.check(c.source, now); err != nil {
+func (s *Server) authenticate(c *Caller, header string) error {
+	now := s.o.Now()
+	if err := s.authLimiter.check(c.Source, now); err != nil {
 		return err
 	}
 	value, _ := strings.CutPrefix(header, "Bearer ")
 	id, secret, err := fleet.ParseToken(value)
-	v := a.view()
+	v := s.view()
 	rec, ok := v.Token(id)
-	if secretMatches(rec.Hash, secret) && ok && err == nil && isTokenActive(v, rec.Token, now) {
-		c.token = rec.Token
-		a.tokenUsage.record(id, now)
+	if SecretMatches(rec.Hash, secret) && ok && err == nil && isTokenActive(v, rec.Token, now) {
+		c.Token = rec.Token
+		s.o.TokenUsed(id, now)
 		return nil
 	}
 	c.rejected, c.unknown, c.attempted = true, err == nil, id
@@ -199,15 +204,24 @@ func (a *API) authenticate(c *caller, header string) error {
 }
 
 // recordAuthFailure counts a rejected token. It returns err, or a rate limit error after too many failures.
-func (a *API) recordAuthFailure(c *caller, err error) error {
+func (s *Server) recordAuthFailure(c *Caller, err error) error {
 	if !c.rejected {
 		return err
 	}
-	return cmp.Or(a.authLimiter.recordFailure(c.source, c.attempted, a.o.Now()), err)
+	return cmp.Or(s.authLimiter.recordFailure(c.Source, c.attempted, s.o.Now()), err)
 }
 
-// secretMatches compares a secret with a stored hash in constant time, even if the hash is missing.
-func secretMatches(hash []byte, secret string) bool {
+// CheckAuthLimit rejects a source address with too many authentication failures. A public operation calls it before it
+// verifies the credentials in its body.
+func (s *Server) CheckAuthLimit(source string) error { return s.authLimiter.check(source, s.o.Now()) }
+
+// CountAuthFailure records that a public operation rejected the credentials from a source address.
+func (s *Server) CountAuthFailure(source string) {
+	_ = s.authLimiter.recordFailure(source, "", s.o.Now()) // fails only for an API token
+}
+
+// SecretMatches compares a secret with a stored hash in constant time, even if the hash is missing.
+func SecretMatches(hash []byte, secret string) bool {
 	if len(hash) == 0 {
 		hash = make([]byte, fleet.HashBytes)
 	}
@@ -215,52 +229,13 @@ func secretMatches(hash []byte, secret string) bool {
 	return subtle.ConstantTimeCompare(hash, sum[:]) == 1
 }
 
-// newSecret returns a 256-bit random token secret and its hash.
-func newSecret() (secret string, hash []byte) {
-	b := make([]byte, 32)
-	_, _ = rand.Read(b) // crypto/rand.Read never fails
-	secret = base64.RawURLEncoding.EncodeToString(b)
-	sum := sha256.Sum256([]byte(secret))
-	return secret, sum[:]
-}
-
-// newID returns a random ID with the given prefix.
-func newID(prefix string) string {
-	b := make([]byte, 8)
-	_, _ = rand.Read(b) // crypto/rand.Read never fails
-	return prefix + "-" + hex.EncodeToString(b)
-}
-
 const requestIDLength = 32
 
-func newRequestID() string {
-	b := make([]byte, requestIDLength/2)
+// randomHex returns n random bytes in hex.
+func randomHex(n int) string {
+	b := make([]byte, n)
 	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	return hex.EncodeToString(b)
-}
-
-// permissions returns the token's current permissions within its scope.
-func (a *API) permissions(t fleet.Token) fleet.PermissionSet { return a.view().TokenPermissions(t) }
-
-// require rejects a token that lacks p. An empty permission is always denied.
-func (a *API) require(t fleet.Token, p fleet.Permission) error {
-	if p == "" || !a.permissions(t).Has(p) {
-		return fleet.NewError(fleet.ErrDenied, "permission", "the token lacks the permission %q: ask an administrator for a role that grants it", string(p))
-	}
-	return nil
-}
-
-// requireAll prevents privilege escalation: it rejects a caller that lacks any of the needed permissions.
-func (a *API) requireAll(ctx context.Context, action string, needed fleet.PermissionSet) error {
-	missing := a.permissions(callerOf(ctx).token).Missing(needed)
-	if len(missing) == 0 {
-		return nil
-	}
-	names := make([]string, len(missing))
-	for i, p := range missing {
-		names[i] = string(p)
-	}
-	return fleet.NewError(fleet.ErrDenied, "permission", "%s requires permissions that this token does not have: %s", action, strings.Join(names, ", "))
 }
 
 // isTokenActive reports whether t is unexpired and its owner, if any, is enabled.
@@ -276,18 +251,18 @@ func isTokenActive(v *state.View, t fleet.Token, now time.Time) bool {
 }
 
 // checkTokenActive fails if the caller's token has expired or been revoked since authentication.
-func (a *API) checkTokenActive(ctx context.Context) error {
-	if id := callerOf(ctx).token.ID; id != "" {
-		if _, ok := a.activeToken(id); !ok {
+func (s *Server) checkTokenActive(ctx context.Context) error {
+	if id := CallerOf(ctx).Token.ID; id != "" {
+		if _, ok := s.ActiveToken(id); !ok {
 			return errTokenRevoked
 		}
 	}
 	return nil
 }
 
-// activeToken returns the current version of a token and whether it is still active.
-func (a *API) activeToken(id fleet.TokenID) (fleet.Token, bool) {
-	v := a.view()
+// ActiveToken returns the current version of a token and whether it is still active.
+func (s *Server) ActiveToken(id fleet.TokenID) (fleet.Token, bool) {
+	v := s.view()
 	rec, ok := v.Token(id)
-	return rec.Token, ok && isTokenActive(v, rec.Token, a.o.Now())
+	return rec.Token, ok && isTokenActive(v, rec.Token, s.o.Now())
 }

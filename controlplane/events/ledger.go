@@ -56,7 +56,7 @@ func updateLedger(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Even
 }
 
 // rejectedBoot is the pseudo boot for rejected events, which are recorded under the day of their rejection.
-const rejectedBoot = "refused"
+const rejectedBoot = "rejected"
 
 // Reject skips events whose time is outside the accepted window, and records their hits as dropped.
 func (s *Store) Reject(ctx context.Context, evs ...fleet.Event) error {

@@ -138,7 +138,7 @@ func TestLoop_UploadedCertificateWithoutCA(t *testing.T) {
 	got = w.wait(t, name, "upload needed", func(_ *state.View, h fleet.Host) bool {
 		return h.Observed.Certificate.Reason == fleet.ReasonUploadNeeded
 	})
-	if c := got.Observed.Certificate; !strings.Contains(c.Message, "in less than 30 days, and is not renewed by the edge") || got.Observed.Status != fleet.StatusAttention || !needed() {
+	if c := got.Observed.Certificate; !strings.Contains(c.Message, "in less than 30 days, and is not renewed automatically") || got.Observed.Status != fleet.StatusAttention || !needed() {
 		t.Errorf("got %+v, gauge set: %v", got.Observed, needed())
 	}
 	if u := tel.Undeclared(); len(u) > 0 {

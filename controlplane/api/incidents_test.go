@@ -21,7 +21,7 @@ func TestIncidents_TenantVisibility(t *testing.T) {
 	op.call("POST", path+"/state", apiv1.IncidentAdvance{State: fleet.IncidentAcknowledged, Tenants: []fleet.TenantID{"blue"}}).want(200)
 	for name, caller := range map[string]testClient{"red": red, "blue": blue} {
 		a := caller.call("GET", path, nil).want(200)
-		if body := string(a.body); !strings.Contains(body, name) || !strings.Contains(body, "ticket 9") || strings.Contains(body, map[string]string{"red": "blue", "blue": "red"}[name]) || strings.Contains(body, "n1") || strings.Contains(body, `"by"`) {
+		if body := string(a.body); !strings.Contains(body, name) || !strings.Contains(body, "ticket 9") || strings.Contains(body, map[string]string{"red": "blue", "blue": "red"}[name]) || strings.Contains(body, "n1") || strings.Contains(body, `"actor"`) {
 			t.Errorf("%s sees %s", name, body)
 		}
 		caller.call("POST", path+"/state", apiv1.IncidentAdvance{State: fleet.IncidentResolved}).want(403)

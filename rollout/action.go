@@ -76,16 +76,13 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 			a.transition(fleet.NodeRolloutActive, "", "")
 		}
 	case ActionRollback:
-		if a.isPatch() {
-			return conflict("patches cannot be rolled back; deploy a patch plan with later versions")
-		}
-		if a.isKillSwitch() {
-			return conflict("it follows the active kill switches; change them with 'fleetctl killswitch on' or 'off'")
+		if a.kind.rollbackRefusal != "" {
+			return conflict(a.kind.rollbackRefusal)
 		}
 		if !r.State.CanTransitionTo(fleet.NodeRolloutHalted) || s.Busy {
 			return conflict("its state or another rollout in progress prevents a rollback")
 		}
-		if a.usesManifest() && r.State.IsTerminal() && !s.Group.Rules().StillRuns(*r) {
+		if a.kind.UsesManifest() && r.State.IsTerminal() && !s.Group.Rules().StillRuns(*r) {
 			return conflict("the group's managed rules have changed since")
 		}
 		if s.Stable.Version == "" || s.Stable.Version == r.To.Version {

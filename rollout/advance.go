@@ -1,3 +1,12 @@
+// Package rollout implements the policy for staged deployments: which nodes get a change, when it is promoted, and when
+// it is halted or rolled back.
+//
+// [Snapshot] advances rollouts of binary releases, managed rules, kill switches and patch plans, and [Request] plans
+// their waves. [Group] advances tenant changes through a canary node. [KindPolicy] holds the differences
+// between the kinds of release. DESIGN.md describes the states and invariants.
+//
+// All functions are pure: they use no clock, stored state or I/O. The leader's loops call them and propose the results,
+// and the state machine verifies that those still apply.
 package rollout
 
 import (
@@ -63,6 +72,7 @@ type Observation struct {
 // planner computes the next state of a rollout from a snapshot.
 type planner struct {
 	Snapshot
+	kind    KindPolicy
 	now     time.Time
 	next    fleet.NodeRollout
 	nodes   map[fleet.NodeID]fleet.Node
@@ -82,7 +92,10 @@ func (s Snapshot) Advance(now time.Time) (fleet.RolloutChange, bool) {
 }
 
 func (s Snapshot) newPlanner(now time.Time) *planner {
-	a := &planner{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange}
+	a := &planner{
+		Snapshot: s, kind: PolicyFor(s.Rollout.To.Kind), now: now, next: s.Rollout,
+		nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange,
+	}
 	a.next.NodeUpdates = slices.Clone(s.Rollout.NodeUpdates)
 	for _, n := range s.Nodes {
 		if n.CheckAccess() == nil {
@@ -123,7 +136,7 @@ func (a *planner) decide() {
 	case fleet.NodeRolloutFrozen:
 		a.stepFrozen()
 	case fleet.NodeRolloutHalted:
-		if a.isPatch() {
+		if a.kind.irreversible {
 			a.transition(fleet.NodeRolloutFailed, a.next.Cause, a.next.Detail)
 			return
 		}
@@ -134,10 +147,6 @@ func (a *planner) decide() {
 		a.cancelUnstarted()
 	}
 }
-
-// isPatch reports whether the rollout deploys a patch plan. Patches cannot be rolled back, and nodes are unavailable
-// while they apply them.
-func (a *planner) isPatch() bool { return a.next.To.Kind == fleet.ReleaseOSPatch }
 
 func (a *planner) transition(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail string) {
 	a.next.State, a.next.Cause, a.next.Detail, a.next.StalledSince = s, cause, detail, time.Time{}
@@ -234,14 +243,14 @@ func (a *planner) completeBake() {
 	if a.now.Before(r.BakeUntil) && (!promoted || r.Emergency && r.Wave == 0) {
 		return
 	}
-	if a.isKillSwitch() && !a.survivedBake() {
+	if a.kind.passesOnLiveness && !a.survivedBake() {
 		return
 	}
 	if !promoted {
 		v := a.evaluateGate()
 		a.verdict = &v
-		// Customer-initiated rollouts and kill switches do not wait for more traffic.
-		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client && !a.isKillSwitch() {
+		// Customer-initiated rollouts never wait for more traffic.
+		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client && !a.kind.passesOnLiveness {
 			a.transition(fleet.NodeRolloutFrozen, fleet.CauseInconclusive, v.Reason)
 			return
 		}
@@ -267,7 +276,7 @@ func (a *planner) haltOnFailure() bool {
 		if a.isRemoved(t) || t.State == fleet.NodeUpdateLost {
 			continue
 		}
-		if (t.State == fleet.NodeUpdateCommitted || a.usesManifest() && t.MayRunRelease()) && a.Observations[t.Node].Restarted {
+		if (t.State == fleet.NodeUpdateCommitted || a.kind.UsesManifest() && t.MayRunRelease()) && a.Observations[t.Node].Restarted {
 			t.Reason = "its worker exited after the release was committed"
 		} else if !t.State.Failed() {
 			continue
@@ -280,7 +289,7 @@ func (a *planner) haltOnFailure() bool {
 			a.transition(fleet.NodeRolloutHalted, fleet.CauseCanaryFailed, first)
 			return true
 		}
-		if a.isPatch() { // patches cannot be rolled back, so stop at the first failure
+		if a.kind.irreversible {
 			a.transition(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, first)
 			return true
 		}
@@ -319,8 +328,8 @@ func (a *planner) holdCause() (fleet.RolloutCause, string) {
 	unreachable := 0
 	for _, t := range a.next.NodeUpdates {
 		n, ok := a.nodes[t.Node]
-		patching := a.isPatch() && t.HoldsSlot()
-		if !ok || a.isKillSwitch() && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (patching || n.Observed.State != fleet.NodeDown) {
+		expectedDown := a.kind.takesNodeOffline() && t.HoldsSlot()
+		if !ok || a.kind.MitigatesIncident && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (expectedDown || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
 		if unreachable++; t.MayRunRelease() && a.next.Wave == 0 {
@@ -355,7 +364,7 @@ func (a *planner) stepFrozen() {
 		a.transition(fleet.NodeRolloutHalted, fleet.CauseHoldTimeout, detail)
 	case cause != "":
 		r.ClearSince = time.Time{}
-	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.isKillSwitch() && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):
+	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.kind.resumesAtOnce && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):
 		if r.ClearSince.IsZero() {
 			r.ClearSince = a.now
 		}
@@ -380,4 +389,17 @@ func later(a, b time.Time) time.Time {
 		return a
 	}
 	return b
+}
+
+// failureBudget returns how many nodes may fail or be lost after the canary: one in oneIn, and at least one. A
+// rollout that mitigates an incident tolerates half of the nodes that were given a lease.
+func (a *planner) failureBudget(oneIn int) int {
+	if !a.kind.MitigatesIncident {
+		return max(1, len(a.next.NodeUpdates)/oneIn)
+	}
+	leased := 0
+	for _, t := range a.next.NodeUpdates {
+		leased += min(1, t.LeaseCount)
+	}
+	return max(1, leased/2)
 }

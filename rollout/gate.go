@@ -74,8 +74,8 @@ func (a *planner) compareWaves(first, last int) fleet.Verdict {
 	}
 	for _, t := range thresholds {
 		c := checkMetric(t, cohort, control)
-		if a.isKillSwitch() && v.SelfBaseline && c.Baseline > 0 {
-			continue // an ongoing incident can worsen regardless of the kill switch
+		if a.kind.MitigatesIncident && v.SelfBaseline && c.Baseline > 0 {
+			continue // an ongoing incident can worsen regardless of its mitigation
 		}
 		if v.Checks = append(v.Checks, c); c.Result == fleet.Fail && v.Result == fleet.Pass {
 			v.Result = fleet.Fail
@@ -112,7 +112,7 @@ func (a *planner) cohorts(first, last int) (cohort, control, before workerMetric
 		}
 	}
 	for id, n := range a.nodes {
-		runsRelease := updated[id] || !a.usesManifest() && n.Observed.Supervisor != nil && n.Observed.Supervisor.Release == a.next.To.Version
+		runsRelease := updated[id] || !a.kind.UsesManifest() && n.Observed.Supervisor != nil && n.Observed.Supervisor.Release == a.next.To.Version
 		if regions[n.Spec.Region] && !runsRelease && n.Observed.State == fleet.NodeUp {
 			control.add(a.Observations[id].SinceWave)
 		}
@@ -182,4 +182,22 @@ func quantile(buckets []uint64, q float64) time.Duration {
 		}
 	}
 	return 2 * fleet.LatencyBounds[len(fleet.LatencyBounds)-1]
+}
+
+// survivedBake reports whether at least half of the wave's nodes have reported since the bake ended. It keeps
+// unreachable nodes from passing when there is too little traffic for a verdict.
+func (a *planner) survivedBake() bool {
+	updated, reported := 0, 0
+	for _, t := range a.next.NodeUpdates {
+		if a.isRemoved(t) || t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted {
+			continue
+		}
+		if a.Observations[t.Node].LastReport.After(a.next.BakeUntil) {
+			reported++
+		} else if a.nodes[t.Node].Observed.State == fleet.NodeDown {
+			continue // holdCause limits the number of lost nodes
+		}
+		updated++
+	}
+	return 2*reported >= updated
 }

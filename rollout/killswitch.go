@@ -84,37 +84,3 @@ func healthyFirst(v State, g fleet.GroupName, nodes []fleet.Node) []fleet.Node {
 	}
 	return append(healthy, others...)
 }
-
-// failureBudget returns how many nodes may fail or be lost after the canary: one in oneIn, and at least one. Kill
-// switches are used when nodes are already failing, so they tolerate half of the nodes that were given a lease.
-func (a *planner) failureBudget(oneIn int) int {
-	if !a.isKillSwitch() {
-		return max(1, len(a.next.NodeUpdates)/oneIn)
-	}
-	leased := 0
-	for _, t := range a.next.NodeUpdates {
-		leased += min(1, t.LeaseCount)
-	}
-	return max(1, leased/2)
-}
-
-// isKillSwitch reports whether the rollout deploys kill switches. These mitigate incidents and skip most waits.
-func (a *planner) isKillSwitch() bool { return a.next.To.Kind == fleet.ReleaseKillSwitch }
-
-// survivedBake reports whether at least half of the wave's nodes have reported since the bake ended. It keeps
-// unreachable nodes from passing when there is too little traffic for a verdict.
-func (a *planner) survivedBake() bool {
-	updated, reported := 0, 0
-	for _, t := range a.next.NodeUpdates {
-		if a.isRemoved(t) || t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted {
-			continue
-		}
-		if a.Observations[t.Node].LastReport.After(a.next.BakeUntil) {
-			reported++
-		} else if a.nodes[t.Node].Observed.State == fleet.NodeDown {
-			continue // holdCause limits the number of lost nodes
-		}
-		updated++
-	}
-	return 2*reported >= updated
-}

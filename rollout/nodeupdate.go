@@ -23,7 +23,7 @@ func (a *planner) recordReports() (moved bool) {
 		case !ok && t.HoldsSlot():
 			state, reason = fleet.NodeUpdateReverted, "the node is no longer in the fleet"
 		case !ok:
-		case a.usesManifest():
+		case a.kind.UsesManifest():
 			state, reason = a.stateFromManifest(*t, n)
 		default:
 			state, reason = a.stateFromSupervisor(*t, n)
@@ -95,14 +95,12 @@ func (a *planner) grantLease(t *fleet.NodeUpdate) {
 // isOverdue reports whether a node update should have reported progress by now.
 func (a *planner) isOverdue(t fleet.NodeUpdate, n fleet.Node) bool {
 	elapsed, timeout := a.now.Sub(later(t.Since, a.LeaderSince)), leaseDuration+leaseGrace+time.Duration(a.next.Policy.Probation)*time.Second
-	if a.isKillSwitch() {
-		timeout = switchTimeout
-	}
-	if !a.isPatch() {
+	timeout = cmp.Or(a.kind.reportTimeout, timeout)
+	if !a.kind.takesNodeOffline() {
 		return n.Observed.State == fleet.NodeDown || elapsed > timeout
 	}
 	if t.State != fleet.NodeUpdateLeased { // the node has left service and may be rebooting
-		timeout = patchTimeout
+		timeout = a.kind.offlineTimeout
 	}
 	return elapsed > timeout
 }
@@ -182,7 +180,7 @@ func (a *planner) waveDone() bool {
 
 // grantLeases gives update slots to staged nodes and renews expired leases.
 func (a *planner) grantLeases() {
-	free, isFirst, busy := a.slots(), !a.isKillSwitch() || a.next.Wave == 0, false
+	free, isFirst, busy := a.slots(), !a.kind.startsWavesAtOnce || a.next.Wave == 0, false
 	for _, t := range a.next.NodeUpdates {
 		busy = busy || t.HoldsSlot()
 		isFirst = isFirst && (t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted)
@@ -201,8 +199,8 @@ func (a *planner) grantLeases() {
 		t.State, busy = fleet.NodeUpdateLeased, true
 		a.grantLease(t)
 		before := a.Observations[t.Node].Total
-		if a.isKillSwitch() {
-			before = a.Observations[t.Node].Recent // includes the incident that the switch should mitigate
+		if a.kind.MitigatesIncident {
+			before = a.Observations[t.Node].Recent // includes the incident that the release should mitigate
 		}
 		a.next.Baseline = a.next.Baseline.Add(before)
 	}
@@ -232,7 +230,7 @@ func (s slots) take(n fleet.Node) bool {
 }
 
 func (a *planner) slots() slots {
-	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.usesManifest()}
+	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.kind.UsesManifest()}
 	for _, t := range a.next.NodeUpdates {
 		s.out[t.Node] = t.HoldsSlot()
 	}
@@ -258,7 +256,7 @@ func (a *planner) slots() slots {
 // not keep a bad release in place, so only nodes that the rollback puts at risk count, and at least one is always
 // allowed.
 func (a *planner) rollbackSlots() slots {
-	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.usesManifest()}, map[fleet.RegionName]int{}
+	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.kind.UsesManifest()}, map[fleet.RegionName]int{}
 	for _, n := range a.nodes {
 		size[n.Spec.Region]++
 	}
@@ -377,13 +375,9 @@ func (a *planner) grantRollbackLeases(updated []int) bool {
 	return leased
 }
 
-// usesManifest reports whether the rollout deploys managed rules or kill switches. Workers hot-swap these, so nothing
-// is staged and no node leaves service. The group's manifest selects the nodes instead of an assignment.
-func (a *planner) usesManifest() bool { return a.next.To.Kind.ManifestKind() != "" }
-
 // stateFromManifest derives a node update's state and reason from the node's acknowledgment of the group's manifest.
 func (a *planner) stateFromManifest(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState, string) {
-	h, _ := n.Observed.Manifest(a.next.To.Kind.ManifestKind())
+	h, _ := n.Observed.Manifest(a.kind.manifest)
 	switch {
 	case t.State == fleet.NodeUpdateAssigned:
 		return fleet.NodeUpdateStaged, ""

@@ -69,9 +69,10 @@ func (q Request) Plan() Plan {
 	}
 	slices.SortFunc(p.Skipped, func(a, b SkippedNode) int { return cmp.Compare(a.Node, b.Node) })
 	q.sortNodes(nodes)
-	p.NodeUpdates, p.Waves = assignWaves(q.Policy, nodes, q.currentVersion)
+	kind := q.kind()
+	p.NodeUpdates, p.Waves = assignWaves(q.Policy, nodes, func(n fleet.Node) string { return kind.currentVersion(q, n) })
 	for _, n := range nodes {
-		if q.Ruleset == "" && MaxUnavailable(q.Policy, regions[n.Spec.Region]) == 0 {
+		if !kind.UsesManifest() && MaxUnavailable(q.Policy, regions[n.Spec.Region]) == 0 {
 			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only node in region %s: allow the outage or add a node", n.ID, n.Spec.Region))
 		}
 	}
@@ -86,22 +87,33 @@ func (q Request) Plan() Plan {
 	return p
 }
 
+// kind returns the policy for the kind of release that q deploys.
+func (q Request) kind() KindPolicy {
+	switch {
+	case q.Patch != nil:
+		return PolicyFor(fleet.ReleaseOSPatch)
+	case q.Ruleset != "":
+		return PolicyFor(fleet.ReleaseRuleset)
+	}
+	return binaryPolicy
+}
+
 // skipReason returns why n does not get the release, or "" if it does.
 func (q Request) skipReason(n fleet.Node) string {
-	h := n.Observed.Supervisor
 	switch {
 	case n.CheckAccess() != nil:
 		return "it is revoked or locked"
 	case n.Spec.Cordoned:
 		return "it is cordoned"
-	case q.Ruleset != "" && q.Ruleset == q.currentVersion(n):
-		return "it already runs the rule set"
-	case q.Ruleset != "":
-		return ""
-	case h == nil:
+	case !q.kind().UsesManifest() && n.Observed.Supervisor == nil:
 		return "it has no supervisor or has not reported yet"
-	case q.Patch != nil:
-		return patchSkipReason(*q.Patch, h.System)
+	}
+	return q.kind().skipReason(q, n)
+}
+
+func binarySkipReason(q Request, n fleet.Node) string {
+	h := n.Observed.Supervisor
+	switch {
 	case h.Release == q.Release.Version:
 		return "it already runs the release"
 	case !q.Release.CanUpgradeFrom(h.Release):
@@ -113,15 +125,26 @@ func (q Request) skipReason(n fleet.Node) string {
 	return ""
 }
 
-// patchSkipReason returns why a patch plan does not apply to a node, or "" if it does.
-func patchSkipReason(p fleet.PatchPlan, s fleet.NodeSystem) string {
-	switch {
-	case s.OS != p.OS:
-		return fmt.Sprintf("it runs %s, but the plan is for %s", cmp.Or(s.OS, "an unknown system"), p.OS)
-	case slices.Contains(s.Plans, p.Name):
+func patchSkipReason(q Request, n fleet.Node) string {
+	switch s := n.Observed.Supervisor.System; {
+	case s.OS != q.Patch.OS:
+		return fmt.Sprintf("it runs %s, but the plan is for %s", cmp.Or(s.OS, "an unknown system"), q.Patch.OS)
+	case slices.Contains(s.Plans, q.Patch.Name):
 		return "the plan is already applied"
 	}
 	return ""
+}
+
+func rulesetSkipReason(q Request, n fleet.Node) string {
+	if q.Ruleset == currentRuleset(q, n) {
+		return "it already runs the rule set"
+	}
+	return ""
+}
+
+// currentRuleset returns the version of the managed rules, which is the same on all nodes of the group.
+func currentRuleset(q Request, _ fleet.Node) string {
+	return cmp.Or(q.Group.Rules().Release, fleet.BuiltIn)
 }
 
 // sortNodes shuffles nodes by the seed. Serving nodes in regions with other nodes come first, so that they are
@@ -173,17 +196,6 @@ func assignWaves(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node
 	return updates, waves
 }
 
-// currentVersion returns the version that the rollout replaces on n, or "" for a patch plan.
-func (q Request) currentVersion(n fleet.Node) string {
-	if q.Patch != nil {
-		return ""
-	}
-	if q.Ruleset != "" {
-		return cmp.Or(q.Group.Rules().Release, fleet.BuiltIn)
-	}
-	return n.Observed.Supervisor.Release
-}
-
 // estimateSeconds sums the bake and update times of all waves. In each wave the first node updates alone, and the rest
 // with the maximum allowed concurrency.
 func (q Request) estimateSeconds(p Plan, nodes []fleet.Node, size map[fleet.RegionName]int) int {
@@ -191,13 +203,10 @@ func (q Request) estimateSeconds(p Plan, nodes []fleet.Node, size map[fleet.Regi
 	for _, n := range nodes {
 		region[n.ID] = n.Spec.Region
 	}
-	start, total := 10, 0 // seconds until a new worker serves
-	if q.Patch != nil {
-		start = 300 // seconds until a node is patched
-	}
+	kind, total := q.kind(), 0
 	for i, w := range p.Waves {
-		if q.Ruleset != "" { // managed rules need no update slots
-			total += w.Bake + start
+		if kind.UsesManifest() { // needs no update slots
+			total += w.Bake + kind.updateSeconds
 			continue
 		}
 		count, rounds := map[fleet.RegionName]int{}, 1
@@ -210,7 +219,7 @@ func (q Request) estimateSeconds(p Plan, nodes []fleet.Node, size map[fleet.Regi
 			out := max(1, MaxUnavailable(q.Policy, size[r]))
 			rounds = max(rounds, 1+(n-1+out-1)/out)
 		}
-		total += w.Bake + rounds*(q.Policy.Probation+start)
+		total += w.Bake + rounds*(q.Policy.Probation+kind.updateSeconds)
 	}
 	return total
 }

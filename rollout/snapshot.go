@@ -35,8 +35,11 @@ func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet
 		inRollout[t.Node] = true
 	}
 	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !inRollout[n.ID] })
-	if r.To.Kind == fleet.ReleaseKillSwitch { // kill switches ignore freezes and windows
-		s.Root, s.Listed, s.Stable = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode()), r.To.Digest, r.Switches.RollbackRelease()
+	kind := PolicyFor(r.To.Kind)
+	if kind.resolve != nil {
+		kind.resolve(v, &s, listed)
+	}
+	if kind.ignoresBlockers {
 		return s
 	}
 	s.Freezes = slices.DeleteFunc(append(implicitFreezes(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
@@ -54,22 +57,34 @@ func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet
 			s.Busy = true
 		}
 	}
-	if r.To.Kind == fleet.ReleaseRuleset {
-		b, _ := v.ManagedBundle(s.Group)
-		s.Root, s.Listed = fleet.DigestOf(b.Encode()), v.ListedRuleset(r.To.Version).Digest
-		s.Stable = v.ListedRuleset(s.Group.Rules().RollbackVersion(r.To.Version))
-		return s
-	}
-	if r.To.Kind == fleet.ReleaseOSPatch {
-		return s // patches have no rollback target
-	}
+	return s
+}
+
+// resolveBinary selects the group's stable release as the rollback target.
+func resolveBinary(v State, s *Snapshot, listed func(string) fleet.Digest) {
+	r := s.Rollout
 	s.Stable = v.Updates(r.Group).RollbackTarget(r.To, listed)
 	if s.Stable.Version == "" { // no rollout has succeeded yet, so use the release that all nodes ran before
 		if from := commonFrom(r); from != "" && from != r.To.Version && listed(from) != "" {
 			s.Stable = fleet.ListedRelease{Version: from, Digest: listed(from)}
 		}
 	}
-	return s
+}
+
+// resolveRuleset selects the group's managed bundle and its previous managed rules.
+func resolveRuleset(v State, s *Snapshot, _ func(string) fleet.Digest) {
+	version := s.Rollout.To.Version
+	b, _ := v.ManagedBundle(s.Group)
+	s.Root, s.Listed = fleet.DigestOf(b.Encode()), v.ListedRuleset(version).Digest
+	s.Stable = v.ListedRuleset(s.Group.Rules().RollbackVersion(version))
+}
+
+// resolveSwitches selects the group's kill switch bundle and its previous switches. Kill switches cannot be withdrawn,
+// so they always count as listed.
+func resolveSwitches(v State, s *Snapshot, _ func(string) fleet.Digest) {
+	r := s.Rollout
+	s.Root = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode())
+	s.Listed, s.Stable = r.To.Digest, r.Switches.RollbackRelease()
 }
 
 // implicitFreezes returns freezes that last as long as their cause:

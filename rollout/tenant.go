@@ -1,11 +1,3 @@
-// Package rollout implements the policy for staged deployments: which nodes get a change, when it is promoted, and when
-// it is halted or rolled back.
-//
-// [Snapshot] advances rollouts of binary releases, managed rules, kill switches and patch plans, and [Request] plans
-// their waves. [Group] advances tenant changes through a canary node.
-//
-// All functions are pure: they use no clock, stored state or I/O. The leader's loops call them and propose the results,
-// and the state machine verifies that those still apply.
 package rollout
 
 import (

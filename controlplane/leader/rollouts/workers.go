@@ -117,7 +117,7 @@ func (w *workerTracker) currentWave(r fleet.NodeRollout) (at wave, known bool) {
 	if at, known = w.waves[r.ID]; started && (!known || at.number != r.Wave) {
 		at.number, at.start = r.Wave, maps.Clone(w.byNode)
 	}
-	if r.To.Kind.ManifestKind() != "" {
+	if rollout.PolicyFor(r.To.Kind).UsesManifest() {
 		at.adopters = w.adopters(r, at.adopters)
 	}
 	if w.waves == nil {
@@ -139,7 +139,7 @@ func (w *workerTracker) adopters(r fleet.NodeRollout, before map[fleet.NodeID]ad
 		k, known := before[t.Node]
 		// A reboot or upgrade is not the fault of the new content. Before a kill switch is applied, workers may crash
 		// because of the feature that it disables.
-		early := r.To.Kind == fleet.ReleaseKillSwitch && !k.committed
+		early := rollout.PolicyFor(r.To.Kind).MitigatesIncident && !k.committed
 		if !known || k.instance != h.instance || k.software != h.software || early {
 			k = adopter{worker: h}
 		}

@@ -169,6 +169,8 @@ type HostObserved struct {
 	Challenge ChallengeType `json:"challenge,omitempty"`
 	// VerifiedGeneration is the certificate generation that was last verified by a TLS handshake with the edge.
 	VerifiedGeneration uint64 `json:"verified_generation,omitempty"`
+	// PlainHTTP reports that certificates are disabled for the host and all nodes have acknowledged serving it.
+	PlainHTTP bool `json:"plain_http,omitempty"`
 }
 
 // Record is a DNS record that the customer must create.

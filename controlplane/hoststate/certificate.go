@@ -114,10 +114,13 @@ func (d *Deployment) Complete() bool {
 }
 
 // String describes the progress of the deployment.
-func (d *Deployment) String() string {
+func (d *Deployment) String() string { return d.describe("it") }
+
+// describe is like String, with subject naming what is deployed.
+func (d *Deployment) describe(subject string) string {
 	switch {
 	case d == nil || !d.Published:
-		return "it is being sent to the nodes"
+		return subject + " is being sent to the nodes"
 	case d.Edges == 0:
 		return "no node of the host's group and regions is in DNS"
 	case len(d.Laggards) == 0:

@@ -87,6 +87,7 @@ func Decide(f Facts, s Schedule) (fleet.HostObserved, Plan) {
 		p.Wake = f.Now // more transitions are needed to reach the target
 	}
 	o.Certificate = updateCondition(o.Certificate, certificateCondition(f, verified), f.Now)
+	o.PlainHTTP = isPlainHTTP(f) && o.Certificate.State == fleet.ConditionTrue
 	o.Status = RollUp(o, f.Now, s)
 	return o, p
 }
@@ -150,6 +151,7 @@ func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 // Equal reports whether two observed states are equal.
 func Equal(a, b fleet.HostObserved) bool {
 	return a.Phase == b.Phase && a.Status == b.Status && a.Challenge == b.Challenge && a.VerifiedGeneration == b.VerifiedGeneration &&
+		a.PlainHTTP == b.PlainHTTP &&
 		equalConditions(a.Ownership, b.Ownership) && equalConditions(a.Certificate, b.Certificate) && equalConditions(a.Routing, b.Routing)
 }
 

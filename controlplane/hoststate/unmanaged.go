@@ -2,7 +2,6 @@ package hoststate
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -19,13 +18,9 @@ func isPlainHTTP(f Facts) bool {
 	return f.Host.Spec.Certificate == fleet.CertificateNone && f.Cert == nil
 }
 
-// plainHTTPMessage is the certificate condition's message for a host that is served without a certificate.
-// ServesPlainHTTP matches it in the stored state.
-const plainHTTPMessage = "certificates are disabled for this host: it is served over plain HTTP to an upstream CDN"
-
 // ServesPlainHTTP reports whether all nodes have acknowledged that they serve the host without a certificate.
 func ServesPlainHTTP(o fleet.HostObserved) bool {
-	return o.Certificate.State == fleet.ConditionTrue && o.Certificate.Message == plainHTTPMessage
+	return o.Certificate.State == fleet.ConditionTrue && o.PlainHTTP
 }
 
 // IsOwnershipProven reports whether ownership of the name is proven by a DNS record or a verified certificate. No CA
@@ -76,9 +71,12 @@ func unmanagedCondition(f Facts, verified bool) (fleet.Condition, bool) {
 	case isPlainHTTP(f) && !IsOwnershipProven(f.Host.Observed):
 		return fleet.Condition{State: fleet.ConditionWaiting, Message: "the host will be served over plain HTTP once DNS proves ownership"}, true
 	case isPlainHTTP(f) && (ServesPlainHTTP(f.Host.Observed) || f.Edges.Complete()):
-		return fleet.Condition{State: fleet.ConditionTrue, Message: plainHTTPMessage}, true
+		return fleet.Condition{
+			State:   fleet.ConditionTrue,
+			Message: "certificates are disabled for this host: it is served over plain HTTP to an upstream CDN",
+		}, true
 	case isPlainHTTP(f):
-		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: strings.Replace(f.Edges.String(), "it is being sent", "the host configuration is being sent", 1)}, true
+		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: f.Edges.describe("the host configuration")}, true
 	case f.Cert == nil:
 		needed.Message = "the host requires an uploaded certificate and has none"
 		return needed, true

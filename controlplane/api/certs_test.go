@@ -111,11 +111,9 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 func (f *fixture) assertNoSecrets(secrets [][]byte) {
 	f.t.Helper()
 	var all bytes.Buffer
-	f.log.mu.Lock()
-	for _, e := range f.log.entries {
+	for _, e := range f.log.raft.Entries() {
 		all.Write(e.Data)
 	}
-	f.log.mu.Unlock()
 	for _, m := range f.members {
 		_, err := m.state.Read().WriteTo(&all)
 		must(f.t, err)

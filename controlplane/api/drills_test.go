@@ -35,7 +35,7 @@ func TestMemberCrash_RequiresDrill(t *testing.T) {
 	}
 	old := fleet.Drill{ID: "drill-old", Kind: fleet.DrillLeaderLoss, State: fleet.DrillRunning, Target: "m2"}
 	f.log.mu.Lock()
-	_, err := f.log.propose(command.Header{Time: time.Now().Add(-11 * time.Minute).UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, command.DrillPut{Put: command.Put{Create: true}, Drill: old})
+	_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: time.Now().Add(-11 * time.Minute).UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, command.DrillPut{Put: command.Put{Create: true}, Drill: old})
 	f.log.mu.Unlock()
 	must(t, err)
 	for name, tt := range map[string]struct {

@@ -17,15 +17,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/events"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
@@ -76,12 +74,12 @@ type member struct {
 	crashes atomic.Int32
 }
 
-// sharedLog applies each entry to every member that does not lag.
+// sharedLog adds leadership and fault injection to the log that all members share.
 type sharedLog struct {
-	mu      sync.Mutex
-	entries []*raft.Log
-	leader  fleet.MemberID
-	fail    error
+	mu     sync.Mutex
+	raft   *fsmtest.Log
+	leader fleet.MemberID
+	fail   error
 	// readIndex, if set, replaces ReadIndex.
 	readIndex func() (uint64, error)
 	// settled, if set, replaces Settled.
@@ -96,14 +94,13 @@ type sharedLog struct {
 type replica struct {
 	log     *sharedLog
 	id      fleet.MemberID
-	fsm     *fsm.FSM
-	applied int
-	lags    bool
+	state   *state.Store
+	machine *fsmtest.Replica
 	// lastContactMS is the time since the last leader contact, or nil if there was none.
 	lastContactMS *int64
 }
 
-func (r *replica) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (r *replica) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	if r.log.fail != nil {
@@ -117,33 +114,7 @@ func (r *replica) Propose(_ context.Context, h command.Header, b command.Body) (
 	if r.log.leader != r.id {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "", "%s is not the leader", r.id)
 	}
-	return r.log.propose(h, b)
-}
-
-func (l *sharedLog) propose(h command.Header, b command.Body) (any, error) {
-	data, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	l.entries = append(l.entries, &raft.Log{Index: uint64(len(l.entries) + 1), Data: data})
-	var out fsm.Result
-	for _, m := range l.members {
-		if r, ok := m.catchUp(); ok && (m.id == l.leader || l.leader == "") {
-			out = r
-		}
-	}
-	if out.Err != nil {
-		return nil, out.Err
-	}
-	return out.Object, nil
-}
-
-func (r *replica) catchUp() (last fsm.Result, ok bool) {
-	for !r.lags && r.applied < len(r.log.entries) {
-		last, ok = r.fsm.Apply(r.log.entries[r.applied]).(fsm.Result)
-		r.applied++
-	}
-	return last, ok
+	return r.log.raft.Propose(ctx, h, b)
 }
 
 func (r *replica) ReadIndex(context.Context) (uint64, error) {
@@ -152,7 +123,7 @@ func (r *replica) ReadIndex(context.Context) (uint64, error) {
 	if r.log.readIndex != nil {
 		return r.log.readIndex()
 	}
-	return uint64(r.applied), nil
+	return r.state.Read().Index(), nil
 }
 
 func (r *replica) WaitCaughtUp(context.Context) error {
@@ -170,7 +141,7 @@ func (r *replica) Leader() (fleet.MemberID, bool) {
 	return r.log.leader, r.log.leader == r.id
 }
 
-func (r *replica) Status() (term, index uint64) { return 1, uint64(r.applied) }
+func (r *replica) Status() (term, index uint64) { return 1, r.state.Read().Index() }
 
 func (r *replica) Suffrage() (map[fleet.MemberID]string, error) {
 	s := map[fleet.MemberID]string{}
@@ -225,8 +196,7 @@ func (f *fixture) cutOff(i int, ms *int64) {
 func (f *fixture) lag(i int, lags bool) {
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
-	f.log.members[i].lags = lags
-	f.log.members[i].catchUp()
+	f.log.members[i].machine.SetPaused(lags)
 }
 
 func (f *fixture) lead(id fleet.MemberID) {
@@ -240,7 +210,7 @@ func (f *fixture) propose(b command.Body) {
 	f.t.Helper()
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
-	_, err := f.log.propose(command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b)
+	_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b)
 	if err != nil {
 		f.t.Fatalf("%s: %v", b.Type(), err)
 	}
@@ -257,7 +227,7 @@ func (f *fixture) finishDeletions() {
 // open starts a cluster of n members with m1 as the leader and one operator token.
 func open(t *testing.T, n int, change ...func(*http.Server)) *fixture {
 	t.Helper()
-	f := &fixture{t: t, log: &sharedLog{}, reports: make(chan fleet.Report, 16)}
+	f := &fixture{t: t, log: &sharedLog{raft: fsmtest.NewLog()}, reports: make(chan fleet.Report, 16)}
 	kek := twoKEKs(t)
 	f.kek = kek
 	recovery, private, err := ed25519.GenerateKey(rand.Reader)
@@ -312,7 +282,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 	tel, err := observability.Setup(t.Context(), observability.Options{Service: "test", LogLevel: "debug", Output: m.logs})
 	must(t, err)
 	m.tel = tel
-	r := &replica{log: f.log, id: id, fsm: fsm.New(m.state)}
+	r := &replica{log: f.log, id: id, state: m.state, machine: f.log.raft.AddReplica(m.state)}
 	f.log.members = append(f.log.members, r)
 	ca, err := mtls.PoolFromPEM([]byte(f.cluster.MemberCA), []byte(f.cluster.NodeCA))
 	must(t, err)
@@ -439,9 +409,7 @@ func (f *fixture) tenant(id fleet.TenantID, form fleet.Form) (token string) {
 
 // entries returns the length of the log.
 func (f *fixture) entries() int {
-	f.log.mu.Lock()
-	defer f.log.mu.Unlock()
-	return len(f.log.entries)
+	return len(f.log.raft.Entries())
 }
 
 // hash returns the stored form of a secret.

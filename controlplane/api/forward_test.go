@@ -102,8 +102,7 @@ func TestForward_NewLeaderCatchesUp(t *testing.T) {
 	f.log.settled = func(id fleet.MemberID) error {
 		for _, m := range f.log.members {
 			if m.id == id {
-				m.lags = false
-				m.catchUp()
+				m.machine.SetPaused(false)
 			}
 		}
 		return nil

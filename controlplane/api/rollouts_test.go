@@ -63,7 +63,7 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 		at, _ := f.members[0].state.Read().NodeRollout(r.ID)
 		c := fleet.RolloutChange{RolloutProgress: at.RolloutProgress}
 		c.LastEvaluatedAt = time.Now().UTC()
-		_, err := f.log.propose(command.Header{Time: c.LastEvaluatedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
+		_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: c.LastEvaluatedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "pause"}).want(200)

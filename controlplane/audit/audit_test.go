@@ -14,11 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/audit"
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	leader "github.com/edgefleet/edgefleet/controlplane/leader/audit"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -32,32 +30,31 @@ var key = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
 func sign(b []byte) ([]byte, error) { return ed25519.Sign(key, b), nil }
 
-// cluster is a set of members with real state machines and disks. A shared slice of entries replaces Raft.
+// cluster is a set of members with real state machines and disks.
 type cluster struct {
+	*fsmtest.Log
 	t       testing.TB
-	entries []*raft.Log
 	now     time.Time
 	members []*member
 }
 
 type member struct {
 	*audit.Log
-	id      fleet.MemberID
-	fsm     *fsm.FSM
+	id fleet.MemberID
+	// replica is paused while the member is down.
+	replica *fsmtest.Replica
 	state   *state.Store
 	dir     string
-	applied int
-	down    bool
 	// writeErr, if set, fails every write.
 	writeErr error
 }
 
 func open(t testing.TB, n int) *cluster {
 	t.Helper()
-	w := &cluster{t: t, now: noon}
+	w := &cluster{Log: fsmtest.NewLog(), t: t, now: noon}
 	for i := range n {
 		m := &member{id: fleet.MemberID(fmt.Sprint("m", i+1)), state: state.New(), dir: t.TempDir()}
-		m.fsm = fsm.New(m.state)
+		m.replica = w.AddReplica(m.state)
 		w.members = append(w.members, m)
 		m.open(w)
 	}
@@ -74,7 +71,7 @@ func (m *member) open(w *cluster) {
 	var err error
 	m.Log, err = audit.Open(audit.Options{Dir: m.dir, State: m.state, Telemetry: observability.Discard(), Fetch: func(_ context.Context, s fleet.AuditSegment) ([]byte, error) {
 		for _, o := range w.members {
-			if o == m || o.down {
+			if o == m || o.replica.Paused() {
 				continue
 			}
 			if b, err := o.File(s.Digest); err == nil {
@@ -91,27 +88,10 @@ func (m *member) open(w *cluster) {
 	must(w.t, err)
 }
 
-func (w *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	data, err := command.Encode(h, b)
-	must(w.t, err)
-	w.entries = append(w.entries, &raft.Log{Index: uint64(len(w.entries) + 1), Term: 1, Data: data})
-	var out fsm.Result
-	for _, m := range w.members {
-		for !m.down && m.applied < len(w.entries) {
-			out, _ = m.fsm.Apply(w.entries[m.applied]).(fsm.Result)
-			m.applied++
-		}
-	}
-	if out.Err != nil {
-		return nil, out.Err
-	}
-	return out.Object, nil
-}
-
 func (w *cluster) propose(b command.Body) {
 	w.t.Helper()
 	w.now = w.now.Add(time.Second)
-	_, err := w.Propose(w.t.Context(), command.Header{Time: w.now, Actor: fleet.Actor{Name: "token/op", Party: fleet.Vendor}, RequestID: fmt.Sprint("r", len(w.entries))}, b)
+	_, err := w.Propose(w.t.Context(), command.Header{Time: w.now, Actor: fleet.Actor{Name: "token/op", Party: fleet.Vendor}, RequestID: fmt.Sprint("r", w.LastIndex())}, b)
 	must(w.t, err)
 }
 
@@ -119,7 +99,7 @@ func (w *cluster) propose(b command.Body) {
 func (w *cluster) write(n int) {
 	w.t.Helper()
 	for i := range n {
-		w.propose(command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d-%d", i%5, len(w.entries))), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
+		w.propose(command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d-%d", i%5, w.LastIndex())), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
 	}
 }
 
@@ -134,7 +114,7 @@ func (w *cluster) lead(i, keep int) {
 			Inventory: func(_ context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
 				held := map[fleet.Digest]bool{}
 				for _, m := range w.members {
-					if m.id == id && !m.down {
+					if m.id == id && !m.replica.Paused() {
 						for _, d := range m.Inventory() {
 							held[d] = true
 						}
@@ -146,7 +126,7 @@ func (w *cluster) lead(i, keep int) {
 		must(w.t, l.Run(noErrContext{ctx}))
 		cancel()
 		for _, m := range w.members {
-			if !m.down {
+			if !m.replica.Paused() {
 				_ = m.Sync(w.t.Context())
 			}
 		}
@@ -266,7 +246,7 @@ func TestLog_ReadsArchivedEntries(t *testing.T) {
 func TestLog_FetchesMissedSegments(t *testing.T) {
 	w := open(t, 3)
 	w.write(30)
-	w.members[2].down = true
+	w.members[2].replica.SetPaused(true)
 	w.lead(0, 50)
 	w.write(100)
 	w.lead(1, 50)
@@ -282,7 +262,7 @@ func TestLog_FetchesMissedSegments(t *testing.T) {
 		t.Error("snapshot still contains archived entries")
 	}
 	must(t, late.state.Restore(&b))
-	late.down, late.applied = false, len(w.entries)
+	late.replica.SetPaused(false)
 	must(t, late.Sync(t.Context()))
 	if len(late.files(t)) != len(w.members[0].files(t)) || late.export(t, "").Entries != 131 {
 		t.Error(len(late.files(t)))
@@ -355,7 +335,8 @@ func TestLog_RepairsFiles(t *testing.T) {
 	for _, f := range m.files(t) {
 		must(t, os.Remove(f))
 	}
-	w.members[0].down, w.members[2].down = true, true
+	w.members[0].replica.SetPaused(true)
+	w.members[2].replica.SetPaused(true)
 	m.open(w)
 	if _, err := m.List(t.Context(), audit.Query{Limit: 5}); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Error(err)
@@ -398,7 +379,6 @@ func BenchmarkMillion(b *testing.B) {
 	w := open(b, 1)
 	for range 1000 {
 		w.write(1000)
-		w.entries = slices.Clip(w.entries[:len(w.entries):len(w.entries)])
 		w.lead(0, 10_000)
 	}
 	for b.Loop() {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
@@ -36,15 +37,11 @@ func TestFiles_FetchesMissingContent(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- two.Run(ctx) }()
 	f.apply(command.ReleasePut{Signed: rel.Signed})
-	f.index++
-	for _, m := range f.members { // deploy the release, as a finished rollout would
-		tx := m.state.Write()
+	f.raft.Write(func(tx *state.Tx) { // deploy the release, as a finished rollout would
 		g, _ := tx.Group(fleet.DefaultGroup)
 		g.Ruleset = &fleet.GroupRuleset{Release: "1.0.0"}
 		tx.PutGroup(g)
-		tx.SetIndex(f.index)
-		tx.Commit()
-	}
+	})
 	select {
 	case got := <-fetched:
 		if got != d {

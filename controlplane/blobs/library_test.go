@@ -16,11 +16,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -38,16 +37,15 @@ const customerKey = "PRIVATE KEY OF A CUSTOMER"
 type testCluster struct {
 	t       testing.TB
 	kek     *keyring.KEK
-	index   uint64
+	raft    *fsmtest.Log
 	members []*member
 	node    []byte // the HPKE private key of n1
 }
 
 type member struct {
 	*blobs.Library
-	state   *state.Store
-	machine *fsm.FSM
-	keys    *keys.Keys
+	state *state.Store
+	keys  *keys.Keys
 }
 
 func newTestCluster(t testing.TB) *testCluster {
@@ -60,14 +58,15 @@ func newTestCluster(t testing.TB) *testCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &testCluster{t: t, kek: kek}
+	f := &testCluster{t: t, kek: kek, raft: fsmtest.NewLog()}
 	for range 2 {
 		k, err := keys.Open(rec, kek)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s := state.New()
-		f.members = append(f.members, &member{blobs.New(s, k), s, fsm.New(s), k})
+		f.raft.AddReplica(s)
+		f.members = append(f.members, &member{blobs.New(s, k), s, k})
 	}
 	private, public, err := keyring.NewHPKEKey()
 	if err != nil {
@@ -116,15 +115,8 @@ func (f *testCluster) issueSealed(h fleet.HostName, t fleet.TenantID, generation
 func (f *testCluster) apply(bs ...command.Body) {
 	f.t.Helper()
 	for _, b := range bs {
-		entry, err := command.Encode(command.Header{Time: noon}, b)
-		if err != nil {
-			f.t.Fatal(err)
-		}
-		f.index++
-		for _, m := range f.members {
-			if r, ok := m.machine.Apply(&raft.Log{Index: f.index, Data: entry}).(fsm.Result); !ok || r.Err != nil {
-				f.t.Fatalf("%s: %v", b.Type(), r.Err)
-			}
+		if _, err := f.raft.Propose(f.t.Context(), command.Header{Time: noon}, b); err != nil {
+			f.t.Fatalf("%s: %v", b.Type(), err)
 		}
 	}
 }

@@ -159,6 +159,7 @@ func TestNodeIdentity(t *testing.T) {
 		{name: "current key accepted after unlock", given: append(locked, command.NodeUnlock{ID: "n1"}), when: rotateKey("k1", "k2"), object: "node/n1", then: wantIdentity("k2", 2, false)},
 		{name: "clone locks node again after unlock", given: append(locked, command.NodeUnlock{ID: "n1"}), when: rotateKey("spki", "stranger"), object: "node/n1", then: wantIdentity("k1", 1, true), operation: "node_lock"},
 		{name: "revoked node", given: []command.Body{command.NodeRevoke{ID: "n1"}}, when: rotateKey("spki", "k1"), wantErr: fleet.ErrDenied, errContains: "was revoked"},
+		{name: "unknown node", when: command.NodeRotate{ID: "n9"}, wantErr: fleet.ErrNotFound},
 		{name: "lock", when: command.NodeLock{ID: "n1", Reason: "two machines"}, object: "node/n1", then: wantIdentity("spki", 0, true), operation: "node_lock"},
 		{name: "lock without reason", when: command.NodeLock{ID: "n1"}, wantErr: fleet.ErrInvalid, errContains: "reason"},
 		{name: "lock twice", given: locked, when: command.NodeLock{ID: "n1", Reason: "two machines"}, wantErr: fleet.ErrConflict, errContains: "already locked"},

@@ -55,13 +55,13 @@ func (l *Log) Propose(_ context.Context, h command.Header, b command.Body) (any,
 
 // Write changes the state of every replica at the next index, without validation. It sets up state that would take many
 // commands to reach. No replica may be paused.
-func (l *Log) Write(change func(tx *state.Tx, index uint64)) {
+func (l *Log) Write(change func(*state.Tx)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.index++
 	for _, r := range l.replicas {
 		tx := r.store.Write()
-		change(tx, l.index)
+		change(tx)
 		tx.SetIndex(l.index)
 		tx.Commit()
 	}

@@ -13,11 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
@@ -30,29 +28,11 @@ const shopHost fleet.HostName = "shop.example.com"
 
 // deletionCluster is a real state machine with real keys, a bundle library and two nodes.
 type deletionCluster struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
-	kek     *keyring.KEK
-	lib     *blobs.Library
-
-	mu    sync.Mutex
-	index uint64
-}
-
-func (c *deletionCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.index++
-	r, _ := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	*fsmtest.Log
+	t     *testing.T
+	state *state.Store
+	kek   *keyring.KEK
+	lib   *blobs.Library
 }
 
 func (c *deletionCluster) try(b command.Body) error {
@@ -91,7 +71,7 @@ func newDeletionCluster(t *testing.T) *deletionCluster {
 		t.Fatal(err)
 	}
 	s := state.New()
-	c := &deletionCluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k)}
+	c := &deletionCluster{t: t, kek: kek, state: s, Log: fsmtest.NewLog(s), lib: blobs.New(s, k)}
 	hash := make([]byte, fleet.HashBytes)
 	c.must(command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2", Format: command.Format}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}})
 	for i, id := range []fleet.NodeID{"n1", "n2"} {

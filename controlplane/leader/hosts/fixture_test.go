@@ -15,14 +15,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
 	mdns "github.com/miekg/dns"
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/controlplane/dns/check"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
@@ -326,9 +325,8 @@ type machine struct {
 	keys  *keys.Keys
 	kek   *keyring.KEK
 
-	mu    sync.Mutex
-	fsm   *fsm.FSM
-	index uint64
+	mu   sync.Mutex
+	raft *fsmtest.Log
 	// down makes every proposal fail as if quorum were lost.
 	down bool
 	// loop receives the result of the loop's Run.
@@ -351,7 +349,7 @@ func newMachine(t testing.TB, nodes ...fleet.Node) *machine {
 		t.Fatal(err)
 	}
 	s := state.New()
-	m := &machine{state: s, fsm: fsm.New(s), kek: kek, loop: make(chan error, 1)}
+	m := &machine{state: s, raft: fsmtest.NewLog(s), kek: kek, loop: make(chan error, 1)}
 	cluster, err := keys.Generate("test", zone, kek, make([]byte, 32), time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -380,16 +378,7 @@ func (m *machine) Propose(ctx context.Context, h command.Header, b command.Body)
 	if m.down {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "", "no quorum")
 	}
-	data, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	m.index++
-	res, _ := m.fsm.Apply(&raft.Log{Index: m.index, Data: data}).(fsm.Result)
-	if res.Err != nil {
-		return nil, res.Err
-	}
-	return res.Object, nil
+	return m.raft.Propose(ctx, h, b)
 }
 
 func (m *machine) must(t testing.TB, b command.Body) {

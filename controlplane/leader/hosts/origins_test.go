@@ -13,10 +13,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -28,12 +27,11 @@ const webService = "consul://web"
 
 // originCluster applies proposals to a real state machine and simulates Consul.
 type originCluster struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
+	t     *testing.T
+	state *state.Store
+	raft  *fsmtest.Log
 
 	mu        sync.Mutex
-	index     uint64
 	proposals int
 	degraded  error
 	listeners map[string]func([]fleet.Instance, error)
@@ -42,7 +40,7 @@ type originCluster struct {
 func newOriginCluster(t *testing.T, urls ...string) *originCluster {
 	t.Helper()
 	s := state.New()
-	c := &originCluster{t: t, state: s, machine: fsm.New(s), listeners: map[string]func([]fleet.Instance, error){}}
+	c := &originCluster{t: t, state: s, raft: fsmtest.NewLog(s), listeners: map[string]func([]fleet.Instance, error){}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example.net"}})
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: fleet.DefaultGroup, Form: fleet.SecurityEdge}})
@@ -73,20 +71,15 @@ func (c *originCluster) settle() {
 	synctest.Wait()
 }
 
-func (c *originCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		c.t.Error(err)
-	}
+func (c *originCluster) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.index++
 	c.proposals++
-	r, ok := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if !ok || r.Err != nil || h.Name != "leader/origins" {
-		c.t.Errorf("%s by %s: %v", b.Type(), h.Name, r.Err)
+	result, err := c.raft.Propose(ctx, h, b)
+	if err != nil || h.Name != "leader/origins" {
+		c.t.Errorf("%s by %s: %v", b.Type(), h.Name, err)
 	}
-	return r.Object, nil
+	return result, nil
 }
 
 // Watch registers a listener that respond calls.

@@ -9,10 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -20,33 +18,23 @@ import (
 
 // revocationFixture is a real state machine and a fake CA.
 type revocationFixture struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
+	t     *testing.T
+	state *state.Store
+	raft  *fsmtest.Log
 
 	mu         sync.Mutex
-	index      uint64
 	revokeErr  error // returned by Revoke
 	requests   []string
 	leaderLost bool // makes proposals fail, as if the leader died after calling the CA
 }
 
-func (w *revocationFixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *revocationFixture) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.leaderLost {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "not the leader any more")
 	}
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	w.index++
-	r, _ := w.machine.Apply(&raft.Log{Index: w.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	return w.raft.Propose(ctx, h, b)
 }
 
 func (w *revocationFixture) Revoke(_ context.Context, chain []byte, reason fleet.RevocationReason) error {
@@ -115,7 +103,7 @@ func (w *revocationFixture) revocation() fleet.Revocation {
 func newRevocationFixture(t *testing.T) *revocationFixture {
 	t.Helper()
 	s := state.New()
-	w := &revocationFixture{t: t, state: s, machine: fsm.New(s)}
+	w := &revocationFixture{t: t, state: s, raft: fsmtest.NewLog(s)}
 	w.must(
 		command.ClusterInit{Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example"}}, Member: fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "t", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)}},
 		command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}},

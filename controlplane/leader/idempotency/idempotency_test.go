@@ -9,10 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/idempotency"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -20,41 +18,30 @@ import (
 
 // cluster applies proposals to a real state machine.
 type cluster struct {
-	state *state.Store
-	fsm   *fsm.FSM
-	index uint64
+	raft *fsmtest.Log
 	// fail, if set, is returned by every proposal.
 	fail atomic.Pointer[error]
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *cluster) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	if err := c.fail.Load(); err != nil {
 		return nil, *err
 	}
-	data, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	c.index++
-	r, _ := c.fsm.Apply(&raft.Log{Index: c.index, Data: data}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	return c.raft.Propose(ctx, h, b)
 }
 
 func TestLoop_DeletesExpiredKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := state.New()
-		c := &cluster{state: s, fsm: fsm.New(s)}
 		tx := s.Write()
 		const n = 5_000 // needs more than one batch
 		for i := range uint64(n) {
 			tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
 		}
 		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
+		tx.SetIndex(n + 1)
 		tx.Commit()
-		c.index = n + 1
+		c := &cluster{raft: fsmtest.NewLog(s)}
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- (&idempotency.Loop{State: s, Proposer: c, Now: time.Now}).Run(ctx) }()

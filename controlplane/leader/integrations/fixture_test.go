@@ -9,12 +9,11 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/delivery"
 	"github.com/edgefleet/edgefleet/controlplane/events"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/integrations"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -26,13 +25,12 @@ import (
 type fixture struct {
 	t      *testing.T
 	state  *state.Store
-	fsm    *fsm.FSM
+	raft   *fsmtest.Log
 	events *events.Store
 	kek    *keyring.KEK
 	seq    uint64
 
 	mu       sync.Mutex
-	index    uint64
 	commits  int
 	respond  func(integration string, b delivery.Batch) delivery.Outcome
 	arrived  map[string][]fleet.EventID
@@ -46,7 +44,7 @@ func newFixture(t *testing.T, names ...string) *fixture {
 		t: t, state: state.New(), arrived: map[string][]fleet.EventID{}, batches: map[string][]string{}, attempts: map[string]int{},
 		respond: func(string, delivery.Batch) delivery.Outcome { return delivery.Outcome{OK: true, Status: 200} },
 	}
-	w.fsm = fsm.New(w.state)
+	w.raft = fsmtest.NewLog(w.state)
 	var err error
 	if w.kek, err = keyring.NewKEK(); err != nil {
 		t.Fatal(err)
@@ -81,20 +79,11 @@ func (w *fixture) put(name string, create bool, change func(*fleet.IntegrationSp
 	}
 }
 
-func (w *fixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
+func (w *fixture) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.index++
 	w.commits++
-	r, _ := w.fsm.Apply(&raft.Log{Index: w.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	return w.raft.Propose(ctx, h, b)
 }
 
 // store adds n events of node n1, numbered from w.seq+1.

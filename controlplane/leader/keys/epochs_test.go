@@ -12,11 +12,10 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	leaderkeys "github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
@@ -34,33 +33,28 @@ type epochCluster struct {
 	node map[fleet.NodeID][]byte // private HPKE keys
 
 	state    *state.Store
-	machine  *fsm.FSM
+	raft     *fsmtest.Log
 	rekeyErr error
 
 	mu    sync.Mutex
-	index uint64
 	log   []command.Type
 	bytes int
 }
 
-func (c *epochCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
+func (c *epochCluster) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, ok := b.(command.GroupRekey); ok && c.rekeyErr != nil {
 		return nil, c.rekeyErr
 	}
-	c.index++
-	r, _ := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
+	result, err := c.raft.Propose(ctx, h, b)
+	if err != nil {
+		return nil, err
 	}
+	entry, err := command.Encode(h, b)
 	c.log = append(c.log, b.Type())
 	c.bytes += len(entry)
-	return r.Object, nil
+	return result, err
 }
 
 func (c *epochCluster) must(bs ...command.Body) {
@@ -97,7 +91,7 @@ func newEpochCluster(t *testing.T, certificates int) *epochCluster {
 		t.Fatal(err)
 	}
 	s := state.New()
-	c := &epochCluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{}}
+	c := &epochCluster{t: t, kek: kek, state: s, raft: fsmtest.NewLog(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{}}
 	hash, create := make([]byte, fleet.HashBytes), command.Put{Create: true}
 	c.must(
 		command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}},

@@ -15,10 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -29,35 +27,25 @@ import (
 type reencryptCluster struct {
 	t     *testing.T
 	state *state.Store
-	fsm   *fsm.FSM
+	raft  *fsmtest.Log
 	kek   *keyring.KEK
 	log   bytes.Buffer
 
 	mu    sync.Mutex
-	index uint64
 	sizes []int
 	fail  error
 }
 
-func (c *reencryptCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *reencryptCluster) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.fail != nil {
 		return nil, c.fail
 	}
-	data, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
 	if r, ok := b.(command.SecretsReencrypt); ok {
 		c.sizes = append(c.sizes, len(r.Certificates)+len(r.Orders)+len(r.Entries)+len(r.Origins))
 	}
-	c.index++
-	r, _ := c.fsm.Apply(&raft.Log{Index: c.index, Data: data}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	return c.raft.Propose(ctx, h, b)
 }
 
 func (c *reencryptCluster) must(err error) {
@@ -77,7 +65,7 @@ func (c *reencryptCluster) propose(b command.Body) {
 func newReencryptCluster(t *testing.T, n int) *reencryptCluster {
 	t.Helper()
 	c := &reencryptCluster{t: t, state: state.New()}
-	c.fsm = fsm.New(c.state)
+	c.raft = fsmtest.NewLog(c.state)
 	path := filepath.Join(t.TempDir(), "kek")
 	first, err := keyring.NewKEK()
 	c.must(err)

@@ -15,10 +15,9 @@ import (
 	"time"
 
 	gocmp "github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -93,14 +92,13 @@ func (l *library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 
 // fixture is a loop over a real state machine.
 type fixture struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
-	lib     *library
-	fail    error // returned by publish
+	t     *testing.T
+	state *state.Store
+	raft  *fsmtest.Log
+	lib   *library
+	fail  error // returned by publish
 
 	mu        sync.Mutex
-	index     uint64
 	proposed  []command.Body
 	published []string
 }
@@ -108,7 +106,7 @@ type fixture struct {
 func newFixture(t *testing.T, groups ...fleet.GroupName) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &fixture{t: t, state: s, machine: fsm.New(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}}}
+	w := &fixture{t: t, state: s, raft: fsmtest.NewLog(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	for _, g := range groups {
@@ -118,24 +116,15 @@ func newFixture(t *testing.T, groups ...fleet.GroupName) *fixture {
 	return w
 }
 
-func (w *fixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *fixture) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	_, all := b.(command.ManifestsAdvance)
 	if _, canaryOnly := b.(command.CanaryManifestsAdvance); !all && !canaryOnly || h.Name != "leader/manifests" {
 		w.t.Errorf("proposed %T as %s", b, h.Name)
 	}
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.proposed = append(w.proposed, b)
-	w.index++
-	r, _ := w.machine.Apply(&raft.Log{Index: w.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	return w.raft.Propose(ctx, h, b)
 }
 
 // publish records the messages sent to nodes.
@@ -333,7 +322,7 @@ func TestLoop_UninitializedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := state.New()
 		w := newFixture(t)
-		w.state, w.machine = s, fsm.New(s)
+		w.state, w.raft = s, fsmtest.NewLog(s)
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		w.want("no cluster", 0)

@@ -13,10 +13,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -24,14 +23,13 @@ import (
 
 // cluster applies proposals to a real state machine and records them.
 type cluster struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
-	err     error
+	t     *testing.T
+	state *state.Store
+	raft  *fsmtest.Log
+	err   error
 
-	mu    sync.Mutex
-	index uint64
-	log   []proposal
+	mu  sync.Mutex
+	log []proposal
 }
 
 // proposed returns the recorded proposals.
@@ -46,7 +44,7 @@ type proposal struct {
 	body command.NodesReport
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *cluster) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	if c.err != nil {
 		return nil, c.err
 	}
@@ -54,7 +52,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 		c.t.Errorf("header %+v", h)
 	}
 	if _, ok := b.(command.NodeLock); ok {
-		return c.tryApply(h, b)
+		return c.raft.Propose(ctx, h, b)
 	}
 	body, ok := b.(command.NodesReport)
 	if !ok {
@@ -68,31 +66,11 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 
 func (c *cluster) apply(h command.Header, b command.Body) any {
 	c.t.Helper()
-	obj, err := c.tryApply(h, b)
+	obj, err := c.raft.Propose(c.t.Context(), h, b)
 	if err != nil {
 		c.t.Fatalf("%s: %v", b.Type(), err)
 	}
 	return obj
-}
-
-// tryApply applies a command and returns its result.
-func (c *cluster) tryApply(h command.Header, b command.Body) (any, error) {
-	c.t.Helper()
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.index++
-	r, ok := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if !ok {
-		c.t.Fatalf("%s: no result", b.Type())
-	}
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
 }
 
 // newCluster returns a cluster with n enrolled nodes, named from n0, that have not reported yet.
@@ -107,7 +85,7 @@ func newCluster(t *testing.T, n int) *cluster {
 		})
 	}
 	tx.Commit()
-	return &cluster{t: t, state: s, machine: fsm.New(s)}
+	return &cluster{t: t, state: s, raft: fsmtest.NewLog(s)}
 }
 
 // lead runs a loop until stop is called.

@@ -11,10 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
-	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -22,57 +19,36 @@ import (
 
 // recordSetCluster applies proposals to a real state machine, one at a time.
 type recordSetCluster struct {
-	t         *testing.T
-	state     *state.Store
-	fsm       *fsm.FSM
-	lastIndex chan uint64
-}
-
-func (c *recordSetCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	data, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	index := <-c.lastIndex + 1
-	defer func() { c.lastIndex <- index }()
-	r, _ := c.fsm.Apply(&raft.Log{Index: index, Data: data}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	*fsmtest.Log
+	t     *testing.T
+	state *state.Store
 }
 
 func (c *recordSetCluster) index() uint64 { return c.state.Read().Index() }
 
 // put stores the nodes described by a string such as "a b:down c@us".
 func (c *recordSetCluster) put(text string) {
-	index := <-c.lastIndex + 1
-	tx := c.state.Write()
-	for i, word := range strings.Fields(text) {
-		word, status, _ := strings.Cut(word, ":")
-		id, region, found := strings.Cut(word, "@")
-		if !found {
-			region = "eu"
+	c.Write(func(tx *state.Tx) {
+		for i, word := range strings.Fields(text) {
+			word, status, _ := strings.Cut(word, ":")
+			id, region, found := strings.Cut(word, "@")
+			if !found {
+				region = "eu"
+			}
+			n := fleet.Node{ID: fleet.NodeID(id), Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}
+			n.Spec = fleet.NodeSpec{Group: "default", Region: fleet.RegionName(region), Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: status == "cordoned"}
+			if status == "down" {
+				n.Observed.State = fleet.NodeDown
+			}
+			tx.PutNode(n)
 		}
-		n := fleet.Node{ID: fleet.NodeID(id), Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}
-		n.Spec = fleet.NodeSpec{Group: "default", Region: fleet.RegionName(region), Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: status == "cordoned"}
-		if status == "down" {
-			n.Observed.State = fleet.NodeDown
-		}
-		tx.PutNode(n)
-	}
-	tx.SetIndex(index)
-	tx.Commit()
-	c.lastIndex <- index
+	})
 }
 
 func (c *recordSetCluster) host(name fleet.HostName, regions ...fleet.RegionName) {
-	index := <-c.lastIndex + 1
-	tx := c.state.Write()
-	tx.PutHost(fleet.Host{Name: name, Tenant: "acme", Spec: fleet.HostSpec{Regions: regions}})
-	tx.SetIndex(index)
-	tx.Commit()
-	c.lastIndex <- index
+	c.Write(func(tx *state.Tx) {
+		tx.PutHost(fleet.Host{Name: name, Tenant: "acme", Spec: fleet.HostSpec{Regions: regions}})
+	})
 }
 
 // want compares the record sets with strings of the form "key: node -removed".
@@ -100,9 +76,8 @@ func (c *recordSetCluster) want(want ...string) {
 
 func newRecordSetCluster(t *testing.T) (*recordSetCluster, func() func()) {
 	t.Helper()
-	c := &recordSetCluster{t: t, state: state.New(), lastIndex: make(chan uint64, 1)}
-	c.fsm = fsm.New(c.state)
-	c.lastIndex <- 0
+	c := &recordSetCluster{t: t, state: state.New()}
+	c.Log = fsmtest.NewLog(c.state)
 	tx := c.state.Write()
 	tx.PutGroup(fleet.Group{Name: "default"})
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: "default"}})

@@ -11,10 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -24,13 +22,12 @@ import (
 
 // canaryCluster is a real state machine with a simulated canary that reports on request.
 type canaryCluster struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
-	loop    *rollouts.CanaryLoop
+	*fsmtest.Log
+	t     *testing.T
+	state *state.Store
+	loop  *rollouts.CanaryLoop
 
-	mu    sync.Mutex
-	index uint64
+	mu sync.Mutex
 	// trees holds the blobs sent to the canary, and node the template of its reports.
 	trees map[fleet.Digest][]byte
 	node  fleet.Report
@@ -39,7 +36,7 @@ type canaryCluster struct {
 func newCanaryCluster(t *testing.T) *canaryCluster {
 	t.Helper()
 	s := state.New()
-	c := &canaryCluster{t: t, state: s, machine: fsm.New(s), trees: map[fleet.Digest][]byte{}, node: fleet.Report{Node: "n1", Boot: "b1", Serving: true}}
+	c := &canaryCluster{t: t, state: s, Log: fsmtest.NewLog(s), trees: map[fleet.Digest][]byte{}, node: fleet.Report{Node: "n1", Boot: "b1", Serving: true}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutGroup(fleet.Group{Name: fleet.DefaultGroup})
@@ -52,21 +49,6 @@ func newCanaryCluster(t *testing.T) *canaryCluster {
 	}
 	tx.Commit()
 	return c
-}
-
-func (c *canaryCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.index++
-	r, _ := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
 }
 
 // bundleOf returns a fake bundle with the rules that the canary should run for a tenant.

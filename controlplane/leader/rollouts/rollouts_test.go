@@ -12,10 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -32,16 +30,15 @@ var (
 
 // cluster is a real state machine with the leader loops and simulated nodes that follow signed assignments.
 type cluster struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
+	*fsmtest.Log
+	t     *testing.T
+	state *state.Store
 	// members holds the loops of two members. Both receive every report.
 	members  [2]*rollouts.Loop
 	liveness *nodes.Loop
 	policy   fleet.RolloutPolicy
 
 	mu        sync.Mutex
-	index     uint64
 	fakeNodes map[fleet.NodeID]*fakeNode
 	// mute drops all published messages, and failing makes every worker fail some requests.
 	mute, failing bool
@@ -63,7 +60,7 @@ func now() time.Time { return time.Now().UTC() }
 func newCluster(t *testing.T, size int) *cluster {
 	t.Helper()
 	s := state.New()
-	c := &cluster{t: t, state: s, machine: fsm.New(s), policy: fleet.DefaultRolloutPolicy(), fakeNodes: map[fleet.NodeID]*fakeNode{}}
+	c := &cluster{t: t, state: s, Log: fsmtest.NewLog(s), policy: fleet.DefaultRolloutPolicy(), fakeNodes: map[fleet.NodeID]*fakeNode{}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutMember(fleet.Member{ID: "m1", Format: command.Format})
@@ -86,21 +83,6 @@ func newCluster(t *testing.T, size int) *cluster {
 	}
 	c.liveness = nodes.New(nodes.Options{State: s, Proposer: c, Now: now})
 	return c
-}
-
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.index++
-	r, _ := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
 }
 
 // publish delivers an assignment to its node, like the bus.

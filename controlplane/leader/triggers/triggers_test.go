@@ -11,10 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/edgefleet/edgefleet/controlplane/command"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/fsm/fsmtest"
 	"github.com/edgefleet/edgefleet/controlplane/leader/triggers"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -22,23 +20,9 @@ import (
 
 // fixture applies proposals to a real state machine.
 type fixture struct {
-	t       *testing.T
-	state   *state.Store
-	machine *fsm.FSM
-	index   uint64
-}
-
-func (w *fixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	entry, err := command.Encode(h, b)
-	if err != nil {
-		return nil, err
-	}
-	w.index++
-	r, _ := w.machine.Apply(&raft.Log{Index: w.index, Data: entry}).(fsm.Result)
-	if r.Err != nil {
-		return nil, r.Err
-	}
-	return r.Object, nil
+	*fsmtest.Log
+	t     *testing.T
+	state *state.Store
 }
 
 func (w *fixture) must(bs ...command.Body) {
@@ -64,7 +48,7 @@ func (w *fixture) gray() string {
 func newFixture(t *testing.T, spec fleet.TriggerSpec) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &fixture{t: t, state: s, machine: fsm.New(s)}
+	w := &fixture{t: t, state: s, Log: fsmtest.NewLog(s)}
 	tx := s.Write()
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	tx.Commit()
@@ -106,10 +90,10 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") || time.Until(e.ExpiresAt) > time.Hour {
 			t.Errorf("entry %+v", e)
 		}
-		index := w.index
+		index := w.LastIndex()
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if w.index != index || len(notified) != 2 {
+		if w.LastIndex() != index || len(notified) != 2 {
 			t.Error("trigger fired again for listed addresses")
 		}
 		mu.Lock()

@@ -12,6 +12,8 @@ type Incident struct {
 	// ID is the identifier of the incident.
 	ID string `json:"id"`
 	IncidentSpec
+	// DedupKey identifies the cause of an automatically opened incident. At most one incident per key is unresolved.
+	DedupKey string `json:"dedup_key,omitempty"`
 	// State is open, acknowledged, mitigated or resolved.
 	State IncidentState `json:"state"`
 	// History is the opening event followed by the last 20 (MaxIncidentEvents) state changes, oldest first.
@@ -132,7 +134,7 @@ func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 	if !slices.Contains(i.Tenants, t) {
 		return Incident{}, false
 	}
-	i.Tenants, i.Nodes, i.Rollout, i.Group = []TenantID{t}, nil, "", ""
+	i.Tenants, i.Nodes, i.Rollout, i.Group, i.DedupKey = []TenantID{t}, nil, "", "", ""
 	i.History = slices.Clone(i.History)
 	for n := range i.History {
 		i.History[n].Actor = ""

@@ -85,7 +85,8 @@ func Decode(entry []byte) (Header, Body, error) {
 		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has no valid format")
 	}
 	if entry[0] > Format {
-		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has format %d; %s", entry[0], upgradeHint)
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command",
+			"log entry has the unknown format %d; unless its log is corrupt, %s", entry[0], upgradeHint)
 	}
 	n, size := binary.Uvarint(entry[1:])
 	d, ok := commands[Type(n)]

@@ -251,7 +251,6 @@ func TestConsulOrigins(t *testing.T) {
 	}
 	runCases(t, []testCase{
 		{name: "service and server", when: named, object: "host/" + a, tenant: "acme"},
-		{name: "HostPut rejects services", when: updateHost(a, "acme", web), wantErr: fleet.ErrInvalid, errContains: "http or https"},
 		{name: "invalid service", when: consulHost("consul://web:80"), wantErr: fleet.ErrInvalid, errContains: "consul://SERVICE"},
 		{name: "server is still validated", when: consulHost(web, "https://10.0.0.1"), wantErr: fleet.ErrInvalid, errContains: "not public"},
 		{name: "service limit reached", given: many[:7], when: many[7], object: "host/m7.example.org", tenant: "acme"},

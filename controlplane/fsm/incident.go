@@ -30,12 +30,13 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 			return nil, err
 		}
 	}
-	i := p.openIncident(b.ID, b.Spec, p.header.Reason)
+	i := p.openIncident(fleet.Incident{ID: b.ID, IncidentSpec: b.Spec}, p.header.Reason)
 	return i, p.audit(b, "incident/"+i.ID, "", nil, i)
 }
 
-func (p *processor) openIncident(id string, s fleet.IncidentSpec, reason string) fleet.Incident {
-	i := fleet.Incident{ID: id, IncidentSpec: s, State: fleet.IncidentOpen, Meta: p.meta(fleet.Meta{})}
+// openIncident stores i as a new, open incident.
+func (p *processor) openIncident(i fleet.Incident, reason string) fleet.Incident {
+	i.State, i.Meta = fleet.IncidentOpen, p.meta(fleet.Meta{})
 	i.History = []fleet.IncidentEvent{{At: p.header.Time, Actor: p.actor(), State: i.State, Reason: reason}}
 	p.tx.PutIncident(i)
 	return i
@@ -54,18 +55,25 @@ func (p *processor) openRolloutIncident(r fleet.NodeRollout) {
 			s.Tenants = append(s.Tenants, t.ID)
 		}
 	}
-	p.openIncident(id, s, string(r.Cause)+": "+r.Detail)
+	p.openIncident(fleet.Incident{ID: id, IncidentSpec: s}, string(r.Cause)+": "+r.Detail)
 }
 
 // openFaultIncident opens an incident for a tenant change that triggered a fault in the worker binary. At most one such
 // incident is open per tenant.
 func (p *processor) openFaultIncident(r fleet.TenantRollout) {
-	s := fleet.IncidentSpec{Title: "a change of tenant " + string(r.Tenant) + " broke its canary and was rolled back", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{r.Node}}
-	s.Group, _ = p.tx.GroupOf(r)
-	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.IsResolved() && i.Title == s.Title }) || !p.reserveIncidentSlot() {
+	key := "engine_fault/" + string(r.Tenant)
+	isDuplicate := func(i fleet.Incident) bool { return !i.IsResolved() && i.DedupKey == key }
+	if slices.ContainsFunc(p.tx.Incidents(), isDuplicate) || !p.reserveIncidentSlot() {
 		return
 	}
-	p.openIncident("in-"+fleet.DigestOf(fmt.Append(nil, r.Tenant, "/", p.index)).Hex()[:16], s, r.Reason)
+	s := fleet.IncidentSpec{
+		Title:    "a change of tenant " + string(r.Tenant) + " broke its canary and was rolled back",
+		Severity: fleet.FindingHigh,
+		Nodes:    []fleet.NodeID{r.Node},
+	}
+	s.Group, _ = p.tx.GroupOf(r)
+	id := "in-" + fleet.DigestOf(fmt.Append(nil, r.Tenant, "/", p.index)).Hex()[:16]
+	p.openIncident(fleet.Incident{ID: id, IncidentSpec: s, DedupKey: key}, r.Reason)
 }
 
 // checkReferences verifies that the objects to which an incident refers exist.

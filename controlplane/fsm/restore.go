@@ -77,6 +77,11 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 // mergeSnapshot replaces the desired state with that of a snapshot, and merges groups, certificates, labels and releases.
 func (p *processor) mergeSnapshot(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
+	for _, t := range p.tx.Tenants() {
+		if _, ok := from.Tenant(t.ID); !ok {
+			p.tx.DeleteTenant(t.ID) // also deletes its rows in the tables that a restore preserves
+		}
+	}
 	p.tx.RestoreDesiredState(from)
 	for _, g := range groups {
 		p.mergeGroup(g)
@@ -109,11 +114,6 @@ func (p *processor) mergeSnapshot(from *state.View) {
 		}
 	}
 	p.restoreLabels()
-	for _, t := range p.tx.TokensAfter("", "", maxTokens) {
-		if _, ok := p.tx.Tenant(t.Tenant); t.Tenant != "" && !ok {
-			p.tx.DeleteToken(t.ID)
-		}
-	}
 }
 
 // mergeGroup preserves the parts of a group that a restore must not roll back. The group survives because its nodes
@@ -132,9 +132,6 @@ func (p *processor) mergeGroup(current fleet.Group) {
 	}
 	p.tx.PutGroup(g)
 }
-
-// maxTokens is an effectively unlimited page size.
-const maxTokens = 1 << 30
 
 // verifyStatement verifies an incarnation statement against the cluster and returns the incarnation number.
 func (p *processor) verifyStatement(s fleet.SignedIncarnation, cluster fleet.ClusterRecord) (uint64, error) {

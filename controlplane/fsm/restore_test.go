@@ -341,3 +341,27 @@ func TestClusterRestore_DropsCandidateRuleset(t *testing.T) {
 		t.Errorf("%+v", g.Rules().Canary)
 	}
 }
+
+// Otherwise a new tenant with the same ID would inherit the users, roles and incidents of the removed tenant.
+func TestClusterRestore_DeletesDataOfRemovedTenants(t *testing.T) {
+	w := populated(t)
+	file := snapshotFile(w.state)
+	w.mustApply(t,
+		tenant("late"), role("helper", "late", fleet.PermHostsRead), user("ann@late", "helper"),
+		role("helper", "acme", fleet.PermHostsRead), user("bob@acme", "helper"),
+		incident("i1", fleet.IncidentSpec{Tenants: []fleet.TenantID{"acme", "late"}}),
+	)
+	w.mustApply(t, stage("r1", file, 1)...).mustApply(t, restoreOf(t, file, 1))
+	v := w.state.Read()
+	for id, want := range map[fleet.TenantID]int{"late": 0, "acme": 1} {
+		if got := len(v.UsersOf(id)); got != want {
+			t.Errorf("tenant %s has %d users, want %d", id, got, want)
+		}
+		if got := len(v.RolesOf(id)); got != want {
+			t.Errorf("tenant %s has %d roles, want %d", id, got, want)
+		}
+	}
+	if i, _ := v.Incident("i1"); !slices.Equal(i.Tenants, []fleet.TenantID{"acme"}) {
+		t.Errorf("incident affects %v, want only acme", i.Tenants)
+	}
+}

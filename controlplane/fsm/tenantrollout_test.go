@@ -158,6 +158,23 @@ func TestTenantRollout_FaultOpensOneIncident(t *testing.T) {
 	}
 }
 
+// A member of another version may have worded the title differently.
+func TestTenantRollout_FaultIncidentIgnoresTitle(t *testing.T) {
+	stop := command.RolloutsAdvance{Steps: []fleet.RolloutStep{
+		{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", EngineFault: true},
+	}}
+	w := populated(t).mustApply(t, withCanary(3)...).mustApply(t, rule("r2", "acme"), stop)
+	tx := w.state.Write()
+	i := tx.Incidents()[0]
+	i.Title = "reworded"
+	tx.PutIncident(i)
+	tx.Commit()
+	w.mustApply(t, rule("r3", "acme"), stop)
+	if got := len(w.state.Read().Incidents()); got != 1 {
+		t.Errorf("got %d incidents, want 1", got)
+	}
+}
+
 func TestKillSwitches(t *testing.T) {
 	activate := func(kind fleet.KillSwitchType, value string, tenantID fleet.TenantID) command.KillSwitchPut {
 		return command.KillSwitchPut{Kind: kind, Value: value, Tenant: tenantID, ExpiresAt: noon.Add(time.Hour)}

@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/recovery"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
@@ -86,7 +87,7 @@ func TestBackups_ScheduledAndRestorable(t *testing.T) {
 			t.Fatalf("%s: %+v, %v", name, e, err)
 		}
 		fresh := newConfig(t, "m7", c.kek)
-		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}); err != nil {
+		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), recovery.Options{RecoveryKey: key, Now: time.Now()}); err != nil {
 			t.Fatal(err)
 		}
 		c.members = nil

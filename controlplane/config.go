@@ -1,17 +1,10 @@
 package controlplane
 
 import (
-	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
-	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/api/server"
-	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/hostname"
 	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
@@ -322,155 +315,16 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+func (c Consul) withDefaults() Consul {
+	setDefault(&c.MemberService, "edgefleet-controlplane")
+	setDefault(&c.NodeService, "edgefleet-edge")
+	setDefault(&c.TTL, 30*time.Second)
+	setDefault(&c.DeregisterAfter, time.Hour)
+	return c
+}
+
 func setDefault[T comparable](field *T, value T) {
 	if *field == *new(T) {
 		*field = value
 	}
-}
-
-// validate returns the first invalid setting. The error's Field is its YAML path.
-func (c Config) validate() error {
-	if !filepath.IsAbs(c.DataDir) {
-		return fleet.Invalid("data_dir", "%q is not an absolute path, such as /var/lib/edgefleet/controlplane", c.DataDir)
-	}
-	if c.Edgenode != "" && !filepath.IsAbs(c.Edgenode) {
-		return fleet.Invalid("edgenode", "%q is not an absolute path, such as /usr/local/bin/edgenode", c.Edgenode)
-	}
-	if err := fleet.ValidateID("member", c.Member); err != nil {
-		return err
-	}
-	if c.Region != "" {
-		if err := fleet.ValidateID("region", c.Region); err != nil {
-			return err
-		}
-	}
-	if c.IncidentTenant != "" {
-		if err := fleet.ValidateID("incident_tenant", c.IncidentTenant); err != nil {
-			return err
-		}
-	}
-	if c.ClusterZone != "" {
-		if _, err := fleet.ParseHostName(string(c.ClusterZone)); err != nil {
-			return fleet.Invalid("cluster_zone", "%q is not a DNS zone such as edge.example.net", string(c.ClusterZone))
-		}
-	}
-	for _, n := range c.ReservedDomains {
-		if canonical, err := hostname.Canonical(string(n)); err != nil || canonical != n {
-			return fleet.Invalid("reserved_domains", "%q is not a lowercase domain name, such as vendor.example", string(n))
-		}
-	}
-	if _, _, err := net.SplitHostPort(net.JoinHostPort(c.Advertise, "1")); c.Advertise == "" || err != nil {
-		return fleet.Invalid("advertise", "set the IP address or DNS name at which other members and nodes reach this member")
-	}
-	if ip, err := netip.ParseAddr(c.Advertise); err == nil && ip.IsUnspecified() {
-		return fleet.Invalid("advertise", "%s is not a reachable address", ip)
-	}
-	for field, addr := range map[string]string{"api_listen": c.APIListen, "raft_listen": c.RaftListen, "nats_listen": c.NATSListen, "nats_route_listen": c.NATSRouteListen, "dns_listen": c.DNSListen, "admin_listen": c.AdminListen} {
-		if _, port, err := net.SplitHostPort(addr); err != nil || port == "" || port == "0" {
-			return fleet.Invalid(field, "%q is not a valid listen address: use IP:port or :port", addr)
-		}
-	}
-	for _, r := range c.Resolvers {
-		if _, err := netip.ParseAddrPort(r); err != nil {
-			return fleet.Invalid("resolvers", "%q is not the IP:port of a DNS server", r)
-		}
-	}
-	if err := c.ACME.validate("acme"); err != nil {
-		return err
-	}
-	if err := c.ACMEFallback.validate("acme_fallback"); err != nil {
-		return err
-	}
-	if c.ACMEFallback.Directory != "" && (c.ACME.Directory == "" || c.ACME.Directory == c.ACMEFallback.Directory) {
-		return fleet.Invalid("acme_fallback.directory", "a fallback CA requires a primary CA with a different directory: set acme.directory")
-	}
-	if c.RaftTimeout < 100*time.Millisecond || c.RaftTimeout > 10*time.Second {
-		return fleet.Invalid("raft_timeout", "%s is not between 100ms and 10s", c.RaftTimeout)
-	}
-	if c.SnapshotBytes < 1<<20 || c.SnapshotBytes > 1<<40 {
-		return fleet.Invalid("snapshot_bytes", "%d is not between 1048576 (1 MiB) and 1099511627776 (1 TiB)", c.SnapshotBytes)
-	}
-	if err := c.Autopilot.validate(); err != nil {
-		return err
-	}
-	if c.ReapAfter < time.Second || c.ReapAfter > time.Hour {
-		return fleet.Invalid("reap_after", "%s is not between 1s and 1h", c.ReapAfter)
-	}
-	if c.APIBurst < 1 && c.APIRate > 0 {
-		return fleet.Invalid("api_burst", "must be at least 1, got %d", c.APIBurst)
-	}
-	if err := c.validateConsul(); err != nil {
-		return err
-	}
-	if err := c.Backup.validate(); err != nil {
-		return err
-	}
-	if err := c.DNS.validate(); err != nil {
-		return err
-	}
-	if err := c.Events.validate(); err != nil {
-		return err
-	}
-	return c.validateTelemetry()
-}
-
-func (c Config) validateTelemetry() error {
-	if c.EventRetention < 24*time.Hour {
-		return fleet.Invalid("event_retention", "%s is below the minimum: use 24h or more", c.EventRetention)
-	}
-	if c.AuditRetain < 100 || c.AuditRetain > 1_000_000 {
-		return fleet.Invalid("audit_retain", "%d is not between 100 and 1000000", c.AuditRetain)
-	}
-	if !slices.Contains([]string{"debug", "info", "warn", "error"}, c.LogLevel) {
-		return fleet.Invalid("log_level", "%q is not a log level: use debug, info, warn or error", c.LogLevel)
-	}
-	if c.LogFormat != "text" && c.LogFormat != "json" {
-		return fleet.Invalid("log_format", "%q is not a log format: use text or json", c.LogFormat)
-	}
-	return nil
-}
-
-// callerLimits returns the API rate and concurrency limits.
-func (c Config) callerLimits() server.Limits {
-	return server.Limits{Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency), Nodes: max(0, c.APINodeConcurrency)}
-}
-
-// advertised returns this member's record with the addresses at which others reach it.
-func (c Config) advertised(software string) fleet.Member {
-	at := func(listen string) string {
-		_, port, _ := net.SplitHostPort(listen)
-		return net.JoinHostPort(c.Advertise, port)
-	}
-	return fleet.Member{
-		ID: c.Member, Raft: at(c.RaftListen), API: at(c.APIListen), NATS: at(c.NATSListen), NATSRoute: at(c.NATSRouteListen),
-		DNS: at(c.DNSListen), Software: software, Nonvoter: c.Nonvoter, Format: command.Format, Region: c.Region,
-	}
-}
-
-// path returns a path in the data directory.
-func (c Config) path(elem ...string) string {
-	return filepath.Join(append([]string{c.DataDir}, elem...)...)
-}
-
-// File names in the data directory.
-const (
-	fileCluster  = "cluster.json"
-	fileOperator = "operator.token"
-	fileRecovery = "recovery.key"
-	dirIdentity  = "identity"
-)
-
-func (c Config) certFile(name string) string { return c.path(dirIdentity, name+".crt") }
-func (c Config) keyFile(name string) string  { return c.path(dirIdentity, name+".key") }
-
-// isDataDirEmpty reports whether the data directory is missing or empty.
-func (c Config) isDataDirEmpty() (bool, error) {
-	entries, err := os.ReadDir(c.DataDir)
-	if os.IsNotExist(err) {
-		return true, nil
-	}
-	if err != nil {
-		return false, fleet.Invalid("data_dir", "cannot read %s: %v", c.DataDir, err)
-	}
-	return len(entries) == 0, nil
 }

@@ -13,14 +13,15 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/datadir"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
+	"github.com/edgefleet/edgefleet/controlplane/keys/kek"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
+	"github.com/edgefleet/edgefleet/controlplane/membership"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -48,16 +49,17 @@ func Init(ctx context.Context, c Config) (out Initialized, err error) {
 	if c.KEKFile == "" {
 		return out, fleet.Invalid("kek_file", "init requires kek_file: the path of the key-encryption key, created if missing")
 	}
-	existed, err := c.requireEmpty("init")
+	dir := c.dir()
+	existed, err := dir.RequireEmpty("init")
 	if err != nil {
 		return out, err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, c.discard(existed))
+			err = errors.Join(err, dir.Discard(existed))
 		}
 	}()
-	kek, err := c.ensureKEK()
+	key, err := kek.LoadOrCreateFile(c.KEKFile)
 	if err != nil {
 		return out, err
 	}
@@ -65,63 +67,46 @@ func Init(ctx context.Context, c Config) (out Initialized, err error) {
 	if _, err := rand.Read(id); err != nil {
 		return out, fmt.Errorf("generate cluster ID: %w", err)
 	}
-	recoveryPub, recovery, err := ed25519.GenerateKey(rand.Reader)
+	recoveryPub, recoveryKey, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return out, fmt.Errorf("generate recovery key: %w", err)
 	}
 	now := time.Now()
-	rec, err := keys.Generate(fleet.ClusterID("c-"+hex.EncodeToString(id)), c.ClusterZone, kek, recoveryPub, now)
+	rec, err := keys.Generate(fleet.ClusterID("c-"+hex.EncodeToString(id)), c.ClusterZone, key, recoveryPub, now)
 	if err != nil {
 		return out, err
 	}
-	if err := c.issueCertificates(rec, kek, now); err != nil {
+	k, err := keys.Open(rec, key)
+	if err != nil {
 		return out, err
 	}
-	m := membership{Cluster: rec.ID, Member: c.Member, Zone: rec.Zone, MemberCA: rec.MemberCA, NodeCA: rec.NodeCA, APICA: rec.APICA}
+	if err := dir.IssueCertificates(rec.ID, "", k, now); err != nil {
+		return out, err
+	}
+	m := datadir.NewMembership(rec.Cluster, c.Member)
 	token, err := c.bootstrap(ctx, m, rec)
 	if err != nil {
 		return out, err
 	}
-	der, err := x509.MarshalPKCS8PrivateKey(recovery)
+	der, err := x509.MarshalPKCS8PrivateKey(recoveryKey)
 	if err != nil {
 		return out, fmt.Errorf("encode recovery key: %w", err)
 	}
-	if err := writeFile(c.path(fileRecovery), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600); err != nil {
+	if err := dir.SaveRecoveryKey(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})); err != nil {
 		return out, err
 	}
-	if err := writeFile(c.path(fileOperator), []byte(token+"\n"), 0o600); err != nil {
+	if err := dir.SaveOperatorToken(token); err != nil {
 		return out, err
 	}
-	out = Initialized{Cluster: rec.ID, Token: token, TokenFile: c.path(fileOperator), KEKFile: c.KEKFile, RecoveryFile: c.path(fileRecovery), CACert: c.path("api-ca.crt")}
-	return out, c.saveMembership(m)
-}
-
-// ensureKEK loads the configured KEK, creating it if it does not exist.
-func (c Config) ensureKEK() (*keyring.KEK, error) {
-	kek, err := c.loadKEK()
-	if err != nil || kek != nil {
-		return kek, err
-	}
-	if kek, err = keyring.NewKEK(); err != nil {
-		return nil, err
-	}
-	return kek, kek.Save(c.KEKFile)
-}
-
-// issueCertificates issues this member's identity and API certificates.
-func (c Config) issueCertificates(rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
-	k, err := keys.Open(rec, kek)
-	if err != nil {
-		return err
-	}
-	return errors.Join(c.issueMember(rec.ID, "", k, now), c.issueAPI(k, now))
+	out = Initialized{Cluster: rec.ID, Token: token, TokenFile: dir.OperatorTokenFile(), KEKFile: c.KEKFile, RecoveryFile: dir.RecoveryKeyFile(), CACert: dir.APICAFile()}
+	return out, dir.SaveMembership(m)
 }
 
 // bootstrap starts a single-voter Raft cluster and commits the initial commands.
-func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRecord) (token string, err error) {
+func (c Config) bootstrap(ctx context.Context, m datadir.Membership, rec fleet.ClusterRecord) (token string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
-	t, err := c.loadTrust(m)
+	t, err := c.dir().LoadIdentity(m)
 	if err != nil {
 		return "", err
 	}
@@ -137,7 +122,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 	tok, text := api.NewToken(fleet.Token{
 		Role: fleet.RoleOperator, Comment: "created by init", Owner: fleet.OwnerUser, CreatedBy: fleet.OwnerUser,
 	})
-	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(buildinfo.Version), Token: tok}
+	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(), Token: tok}
 	owner := command.UserPut{Put: command.Put{Create: true}, ID: fleet.OwnerUser, Activated: true, Spec: fleet.UserSpec{
 		Name: "first administrator", Roles: []fleet.RoleName{fleet.RoleAdministrator},
 	}}
@@ -145,7 +130,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 	defer stop()
 	err = node.RunLeader(done, func(ctx context.Context) error {
 		defer stop()
-		p, h := proposer{node: node}, leader.Header("init", time.Now().UTC())
+		p, h := membership.NewRaft(membership.RaftOptions{Node: node}), leader.Header("init", time.Now().UTC())
 		if _, err := p.Propose(ctx, h, cmd); err != nil {
 			return err
 		}
@@ -153,7 +138,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 		return err
 	})
 	if err == nil && ctx.Err() != nil {
-		err = fleet.NewError(fleet.ErrTimeout, "", "the first election did not finish within %s: check that %s is reachable from this machine", initTimeout, c.advertised("").Raft)
+		err = fleet.NewError(fleet.ErrTimeout, "", "the first election did not finish within %s: check that %s is reachable from this machine", initTimeout, c.advertised().Raft)
 	}
 	return text, err
 }

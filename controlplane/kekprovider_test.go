@@ -16,6 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/keys/kek"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -67,10 +68,10 @@ func (s *fakeKMS) setBehavior(failure error, hangs bool) {
 }
 
 // runWithProvider runs a member that polls p frequently.
-func (c *cluster) runWithProvider(cfg controlplane.Config, p controlplane.KEKProvider) *runningMember {
+func (c *cluster) runWithProvider(cfg controlplane.Config, p kek.Provider) *runningMember {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(c.t.Context()))
 	r := &runningMember{config: cfg, cancel: cancel, done: make(chan error, 1)}
-	go func() { r.done <- controlplane.RunWithPollInterval(ctx, cfg, p, 200*time.Millisecond, c.t.Output()) }()
+	go func() { r.done <- controlplane.RunWith(ctx, cfg, kek.NewSource(p, 200*time.Millisecond), c.t.Output()) }()
 	c.members = append(c.members, r)
 	c.t.Cleanup(func() { r.stop(c.t) })
 	return r
@@ -229,7 +230,7 @@ func TestKEKProvider_InvalidKeyIsFatal(t *testing.T) {
 	c := start(t, 1)
 	c.members[0].stop(t)
 	kms := &fakeKMS{failure: fleet.Invalid("kek", "this is no key")}
-	if err := controlplane.RunWith(t.Context(), c.members[0].config, kms, t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "this is no key") {
+	if err := controlplane.RunWith(t.Context(), c.members[0].config, kek.NewSource(kms, kek.PollInterval), t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "this is no key") {
 		t.Errorf("RunWith() = %v, want ErrInvalid", err)
 	}
 }

@@ -3,51 +3,32 @@ package controlplane
 import (
 	"context"
 	"errors"
-	"time"
+	"net/netip"
 
+	"github.com/edgefleet/edgefleet/controlplane/api"
+	"github.com/edgefleet/edgefleet/controlplane/drill"
+	"github.com/edgefleet/edgefleet/controlplane/leader"
+	leaderaudit "github.com/edgefleet/edgefleet/controlplane/leader/audit"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/leader/idempotency"
-	"github.com/edgefleet/edgefleet/controlplane/leader/keys"
+	leaderkeys "github.com/edgefleet/edgefleet/controlplane/leader/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
+	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
+	"github.com/edgefleet/edgefleet/controlplane/leader/triggers"
+	"github.com/edgefleet/edgefleet/controlplane/membership"
+	"github.com/edgefleet/edgefleet/controlplane/peers"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/iplist"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
-
-// loopRestartDelay is the delay before a leader loop is restarted.
-const loopRestartDelay = time.Second
 
 // runLeaderLoops runs the leader loops whenever this member is the leader.
 func (m *member) runLeaderLoops(ctx context.Context) error {
 	err := m.node.RunLeader(ctx, func(ctx context.Context) error {
 		m.tel.Logger.InfoContext(ctx, "starting leader loops", "member", m.config.Member, "term", m.node.Stats().Term)
-		expiry := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
-		loops := []func(context.Context) error{m.supervise("nodes", m.nodes.Run), m.supervise("audit", m.auditLoop().Run), m.supervise("idempotency", expiry.Run), m.supervise("origins", m.originLoop().Run)}
-		loops = append(loops, m.supervise("autopilot", m.autopilot), m.supervise("removals", m.completeRemovals), m.supervise("drills", m.drillLoop), m.supervise("zone", m.zoneLoop().Run), m.supervise("triggers", m.triggerLoop().Run))
-		if m.library != nil {
-			h := &manifests.Loop{State: m.state, Library: m.library, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
-			r := &keys.ReencryptLoop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			e := &keys.EpochLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			d := &hosts.DeletionLoop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			loops = append(loops, m.supervise("integrations", m.integrations.Run), m.supervise("incidents", m.incidents.Run))
-			loops = append(loops, m.supervise("manifests", h.Run), m.supervise("reseal", r.Run), m.supervise("epochs", e.Run), m.supervise("deletions", d.Run), m.supervise("canary", m.canary.Run), m.supervise("releases", m.releaseLoop().Run), m.supervise("rollouts", m.rollouts.Run))
-		}
-		if m.keys == nil {
-			loops = append(loops, m.supervise("kek transfer", m.transferToKeyHolder))
-		}
-		if m.hosts != nil {
-			loops = append(loops, m.supervise("hosts", m.hosts.Run))
-		}
-		if m.revocations != nil {
-			loops = append(loops, m.supervise("revocations", m.revocations.Run))
-		}
-		if m.push != nil {
-			loops = append(loops, m.supervise("dns push", m.push.Run))
-		}
-		if m.backups != nil {
-			loops = append(loops, m.supervise("backups", m.backups.Run))
-		}
-		return runAll(ctx, loops...)
+		m.leaderLoops().Run(ctx)
+		return nil
 	})
 	if errors.Is(err, fleet.ErrUnavailable) {
 		return nil // consensus was closed
@@ -55,58 +36,110 @@ func (m *member) runLeaderLoops(ctx context.Context) error {
 	return err
 }
 
-// stepDown transfers leadership as the first step of shutdown. The API is still running, so it can forward in-flight
-// and new requests to the next leader.
-func (m *member) stepDown(ctx context.Context) error {
-	m.tel.Health.Set("state", errors.New("stopping"))
-	if !m.node.IsLeader() || m.raft.voters() < 2 {
-		return nil
+// leaderLoops returns the loops for one term of leadership.
+func (m *member) leaderLoops() *leader.Loops {
+	loops := &leader.Loops{Logger: m.tel.Logger}
+	expiry := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
+	recordSets := &nodes.RecordSetLoop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
+	autopilot := m.autopilot()
+	loops.Add("nodes", m.nodes.Run)
+	loops.Add("audit", m.auditLoop().Run)
+	loops.Add("idempotency", expiry.Run)
+	loops.Add("origins", m.originLoop().Run)
+	loops.Add("autopilot", autopilot.Run)
+	loops.Add("removals", autopilot.CompleteRemovals)
+	loops.Add("drills", m.drillLoop().Run)
+	loops.Add("zone", recordSets.Run)
+	loops.Add("triggers", m.triggerLoop().Run)
+	if m.keys != nil {
+		m.addKEKLoops(loops)
+	} else {
+		loops.Add("kek transfer", m.kek.TransferToKeyHolder)
 	}
-	ctx, cancel := context.WithTimeout(ctx, stopTimeout/3)
-	defer cancel()
-	return m.raft.TransferLeadership(ctx, "")
+	if m.revocations != nil {
+		loops.Add("revocations", m.revocations.Run)
+	}
+	if m.push != nil {
+		loops.Add("dns push", m.push.Run)
+	}
+	if m.backups != nil {
+		loops.Add("backups", m.backups.Run)
+	}
+	return loops
 }
 
-func utcNow() time.Time { return time.Now().UTC() }
-
-// supervise wraps a leader loop so that it restarts, for example after a loss of quorum, until leadership ends.
-func (m *member) supervise(name string, run func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) error {
-		for ctx.Err() == nil {
-			if err := run(ctx); err != nil && ctx.Err() == nil {
-				m.tel.Logger.WarnContext(ctx, "leader loop failed, restarting", "loop", name, "err", err)
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(loopRestartDelay):
-			}
-		}
-		return nil
-	}
+// addKEKLoops adds the loops that require the KEK.
+func (m *member) addKEKLoops(loops *leader.Loops) {
+	publish := &manifests.Loop{State: m.state, Library: m.library, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
+	reencrypt := &leaderkeys.ReencryptLoop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+	epochs := &leaderkeys.EpochLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+	deletions := &hosts.DeletionLoop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+	loops.Add("integrations", m.integrations.Run)
+	loops.Add("incidents", m.incidents.Run)
+	loops.Add("manifests", publish.Run)
+	loops.Add("reseal", reencrypt.Run)
+	loops.Add("epochs", epochs.Run)
+	loops.Add("deletions", deletions.Run)
+	loops.Add("canary", m.canary.Run)
+	loops.Add("releases", m.releaseLoop().Run)
+	loops.Add("rollouts", m.rollouts.Run)
+	loops.Add("hosts", m.hosts.Run)
 }
 
-// leaderlessTimeout is how long a member stays ready without a leader. It is longer than an election.
-const leaderlessTimeout = 2 * time.Second
+func (m *member) autopilot() *membership.Autopilot {
+	c := m.config.Autopilot
+	a := &membership.Autopilot{
+		State: m.state, Raft: m.raft, Peers: m.peers, Stabilization: c.Stabilization, LastContact: c.LastContact,
+		MaxTrailing: uint64(c.MaxTrailing), MinQuorum: uint(c.MinQuorum), Logger: m.tel.Logger, Now: utcNow,
+	}
+	if c.RemoveDead {
+		a.DeadAfter = c.DeadAfter
+	}
+	return a
+}
 
-// watchLeader maintains the "leader" readiness check.
-func (m *member) watchLeader(ctx context.Context) error {
-	tick := time.NewTicker(leaderlessTimeout / 4)
-	defer tick.Stop()
-	last := time.Now()
-	for {
-		if id, _ := m.raft.Leader(); id != "" {
-			last = time.Now()
-		}
-		var err error
-		if time.Since(last) > leaderlessTimeout {
-			err = fleet.NewError(fleet.ErrUnavailable, "leader", "no leader: a majority of the voters is down or unreachable on the Raft port; stale reads, DNS and polls are still served")
-		}
-		m.tel.Health.Set("leader", err)
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+// auditLoop returns the leader loop that maintains the audit chain.
+func (m *member) auditLoop() *leaderaudit.Loop {
+	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.Voters, Inventory: peers.Audit{Peers: m.peers, Local: m.audit.Inventory}.Inventory, Retain: m.config.AuditRetain, Now: utcNow}
+	if m.keys != nil {
+		o.Sign = m.keys.SignAudit
+	}
+	return leaderaudit.New(o)
+}
+
+// originLoop returns the leader loop that resolves Consul service origins.
+func (m *member) originLoop() *hosts.OriginLoop {
+	o := hosts.OriginOptions{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
+	if m.consul != nil {
+		o.Watcher = m.consul
+	}
+	return hosts.NewOriginLoop(o)
+}
+
+func (m *member) drillLoop() *drill.Loop {
+	l := &drill.Loop{
+		Self: m.config.advertised(), Dir: m.dir, State: m.state, Proposer: m.raft, Keys: m.keys,
+		Snapshot: m.snapshotter().Write, RaftTimeout: m.config.RaftTimeout, Logger: m.tel.Logger, Now: utcNow,
+	}
+	if m.backups != nil {
+		l.Backups = m.backups
+	}
+	return l
+}
+
+// triggerLoop returns the leader loop that evaluates triggers against the locally stored events.
+func (m *member) triggerLoop() *triggers.Loop {
+	notifier := &triggers.Notifier{Events: m.events, Logger: m.tel.Logger, Now: utcNow}
+	if m.integrations != nil {
+		notifier.Send = m.integrations.Notify
+	}
+	return &triggers.Loop{
+		State: m.state, Proposer: m.raft, Suspects: m.events.Suspects, Notify: notifier.Notify,
+		Logger: m.tel.Logger, Now: utcNow,
+		Listed: func(t fleet.TenantID, a netip.Addr) (fleet.IPList, error) {
+			c, err := api.LookupAddress(m.state.Read(), t, a, iplist.Place{}, utcNow())
+			return c.List, err
+		},
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
+	"github.com/edgefleet/edgefleet/controlplane/recovery"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -31,7 +32,7 @@ func TestCheckOwner_RejectsRoot(t *testing.T) {
 			return err
 		},
 		"recover": func() error {
-			_, err := controlplane.Recover(c, []consensus.Server{}, controlplane.RecoverOptions{Now: time.Now()})
+			_, err := controlplane.Recover(c, []consensus.Server{}, recovery.Options{Now: time.Now()})
 			return err
 		},
 		"run": func() error { return controlplane.Run(t.Context(), c, io.Discard) },

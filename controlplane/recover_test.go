@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/recovery"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
@@ -68,11 +69,11 @@ func TestRecover(t *testing.T) {
 	c.addTenant("acme")
 	key := c.recoveryKey()
 	first := c.members[0].config
-	peers, err := controlplane.ParsePeers("m1=" + first.RaftListen)
+	peers, err := recovery.ParsePeers("m1=" + first.RaftListen)
 	if err != nil {
 		t.Fatal(err)
 	}
-	opts := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
+	opts := recovery.Options{RecoveryKey: key, Now: time.Now()}
 	if _, err := controlplane.Recover(first, peers, opts); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a running member: %v", err)
 	}
@@ -91,17 +92,17 @@ func TestRecover(t *testing.T) {
 	errCanceled := errors.New("canceled by the operator")
 	for name, tt := range map[string]struct {
 		peers string
-		opts  controlplane.RecoverOptions
+		opts  recovery.Options
 		want  error
 	}{
 		"peers omit this member": {"m2=127.0.0.1:1", opts, fleet.ErrInvalid},
 		"wrong address":          {"m1=127.0.0.1:1", opts, fleet.ErrInvalid},
 		"unknown peer":           {"m1=" + first.RaftListen + ",m9=127.0.0.1:1", opts, fleet.ErrInvalid},
-		"wrong recovery key":     {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
-		"old incarnation":        {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
-		"not confirmed":          {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now(), Confirm: func(controlplane.Plan) error { return errCanceled }}, errCanceled},
+		"wrong recovery key":     {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
+		"old incarnation":        {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
+		"not confirmed":          {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: key, Now: time.Now(), Confirm: func(recovery.Plan) error { return errCanceled }}, errCanceled},
 	} {
-		peers, err := controlplane.ParsePeers(tt.peers)
+		peers, err := recovery.ParsePeers(tt.peers)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -109,8 +110,8 @@ func TestRecover(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	var plan controlplane.Plan
-	opts.Confirm = func(p controlplane.Plan) error { plan = p; return nil }
+	var plan recovery.Plan
+	opts.Confirm = func(p recovery.Plan) error { plan = p; return nil }
 	if _, err := controlplane.Recover(first, peers, opts); err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +159,7 @@ func TestInitFromSnapshot(t *testing.T) {
 	cluster := e.Cluster
 
 	fresh := newConfig(t, "m7", c.kek)
-	opts := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
+	opts := recovery.Options{RecoveryKey: key, Now: time.Now()}
 	other := fresh
 	other.KEKFile = filepath.Join(t.TempDir(), "kek")
 	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {

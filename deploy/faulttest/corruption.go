@@ -12,11 +12,11 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
+	"github.com/edgefleet/edgefleet/controlplane/membership"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -41,7 +41,7 @@ func OpenSolo(id fleet.MemberID, dir string, l *Ledger) (*Solo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.node, s.raft = node, controlplane.Consensus(node, id, nil)
+	s.node, s.raft = node, membership.NewRaft(membership.RaftOptions{Node: node, Member: id})
 	return s, nil
 }
 

@@ -20,7 +20,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/controlplane/audit"
@@ -31,6 +30,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
+	"github.com/edgefleet/edgefleet/controlplane/membership"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -106,7 +106,7 @@ func (m *member) start() error {
 		m.cluster.Net.Leave(m.id)
 		return fmt.Errorf("start %s: %w", m.id, err)
 	}
-	p.node, p.raft = node, controlplane.Consensus(node, m.id, nil)
+	p.node, p.raft = node, membership.NewRaft(membership.RaftOptions{Node: node, Member: m.id})
 	p.wg.Go(p.serve)
 	m.run.Store(p)
 	return nil

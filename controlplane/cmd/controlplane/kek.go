@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/keys/kek"
 	"github.com/edgefleet/edgefleet/fleet/sys/program"
 )
 
@@ -55,13 +55,13 @@ func withKEKFile(c *cobra.Command, f func(path string, args []string) ([]string,
 func kekListCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
 		Use: "list", Short: "List key names, without key material", Example: "  controlplane kek list --file /etc/edgefleet/kek",
-	}, func(path string, _ []string) ([]string, error) { return controlplane.KEKNames(path) })
+	}, func(path string, _ []string) ([]string, error) { return kek.Names(path) })
 }
 
 func kekAddCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
 		Use: "add", Short: "Add a key; it encrypts only after 'fleetctl cluster kek rotate'", Example: "  controlplane kek add --file /etc/edgefleet/kek",
-	}, func(path string, _ []string) ([]string, error) { return controlplane.AddKEK(path) })
+	}, func(path string, _ []string) ([]string, error) { return kek.Add(path) })
 }
 
 func kekDropCommand() *cobra.Command {
@@ -79,7 +79,7 @@ func kekDropCommand() *cobra.Command {
 		if err := confirmName(c, args[0], *yes); err != nil {
 			return nil, err
 		}
-		return controlplane.DropKEK(path, args[0])
+		return kek.Drop(path, args[0])
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/edgefleet/edgefleet/controlplane"
+	"github.com/edgefleet/edgefleet/controlplane/recovery"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -34,8 +35,8 @@ func addRecoveryFlags(c *cobra.Command) recoveryFlags {
 	}
 }
 
-func (f recoveryFlags) options(cmd *cobra.Command) (controlplane.RecoverOptions, error) {
-	b := controlplane.RecoverOptions{Incarnation: *f.incarnation, Now: time.Now(), Confirm: func(p controlplane.Plan) error { return confirmRecovery(cmd, p, *f.yes) }}
+func (f recoveryFlags) options(cmd *cobra.Command) (recovery.Options, error) {
+	b := recovery.Options{Incarnation: *f.incarnation, Now: time.Now(), Confirm: func(p recovery.Plan) error { return confirmRecovery(cmd, p, *f.yes) }}
 	if *f.keyFile == "" {
 		return b, nil
 	}
@@ -54,7 +55,7 @@ func (f recoveryFlags) options(cmd *cobra.Command) (controlplane.RecoverOptions,
 }
 
 // confirmRecovery describes the recovery and prompts for the cluster ID.
-func confirmRecovery(cmd *cobra.Command, p controlplane.Plan, yes bool) error {
+func confirmRecovery(cmd *cobra.Command, p recovery.Plan, yes bool) error {
 	w := cmd.ErrOrStderr()
 	_, _ = fmt.Fprintf(w, "member %s will start incarnation %d of cluster %s from its state at index %d, term %d.\n", p.Member, p.Incarnation, p.Cluster, p.Index, p.Term)
 	_, _ = fmt.Fprintf(w, "Writes acknowledged after that index will be lost.\n")
@@ -109,7 +110,7 @@ func recoverCommand() *cobra.Command {
 			}
 			cfg.DataDir = abs
 		}
-		servers, err := controlplane.ParsePeers(*peers)
+		servers, err := recovery.ParsePeers(*peers)
 		if err != nil {
 			return err
 		}

@@ -104,3 +104,22 @@ func (l *RevocationLoop) propose(ctx context.Context, b command.RevocationPut) e
 	}
 	return fmt.Errorf("store revocation %s: %w", b.ID, err)
 }
+
+// Revokers returns a lookup from ACME directory to the CA that revokes its certificates. It defaults to the first CA.
+func Revokers(cas []CA) func(string) Revoker {
+	var first Revoker
+	known := map[string]Revoker{}
+	for _, a := range cas {
+		if r, ok := a.Issuer.(Revoker); ok {
+			if known[a.Directory] = r; first == nil {
+				first = r
+			}
+		}
+	}
+	return func(directory string) Revoker {
+		if r, ok := known[directory]; ok {
+			return r
+		}
+		return first
+	}
+}

@@ -1,0 +1,107 @@
+package membership
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/fleet"
+)
+
+// reannounceAfter is how long a member is without a leader before it checks that it still belongs to the cluster.
+const reannounceAfter = 5 * time.Second
+
+// Announcer keeps a member's record in the cluster up to date.
+type Announcer struct {
+	// Self is the record to register.
+	Self  fleet.Member
+	State *state.Store
+	Raft  *Raft
+	// Seeds returns API addresses to try in addition to those of the members in the state.
+	Seeds func() []string
+	// TLS returns the configuration for requests to other members.
+	TLS    func() *tls.Config
+	Logger *slog.Logger
+}
+
+// Run sends this member's addresses to the cluster until they are registered, and again after a long period
+// without a leader. A removed member receives no more Raft traffic, so this is how it learns of its removal and exits.
+func (a *Announcer) Run(ctx context.Context) error {
+	self := a.Self
+	lastErr := ""
+	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
+		if a.isRegistered(self) {
+			if err := a.awaitLeaderLoss(ctx); err != nil {
+				return nil
+			}
+		}
+		err := a.announceOnce(ctx, self)
+		if errors.Is(err, fleet.ErrDenied) {
+			return err
+		}
+		if errors.Is(err, fleet.ErrConflict) && err.Error() != lastErr { // retrying alone will not fix this
+			lastErr = err.Error()
+			a.Logger.WarnContext(ctx, "leader has not admitted this member yet", "member", self.ID, "err", err)
+		} else if err != nil && ctx.Err() == nil {
+			a.Logger.DebugContext(ctx, "failed to announce member, retrying", "member", self.ID, "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(pause):
+		}
+	}
+}
+
+func (a *Announcer) isRegistered(self fleet.Member) bool {
+	known, ok := a.State.Read().Member(self.ID)
+	suffrage, err := a.Raft.Suffrage()
+	self.Meta, self.Join = known.Meta, known.Join
+	return ok && err == nil && known == self && suffrage[self.ID] != ""
+}
+
+// awaitLeaderLoss blocks until there has been no leader for reannounceAfter.
+func (a *Announcer) awaitLeaderLoss(ctx context.Context) error {
+	tick := time.NewTicker(reannounceAfter / 5)
+	defer tick.Stop()
+	for last := time.Now(); time.Since(last) < reannounceAfter; {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+		}
+		if id, _ := a.Raft.Leader(); id != "" {
+			last = time.Now()
+		}
+	}
+	return nil
+}
+
+func (a *Announcer) announceOnce(ctx context.Context, self fleet.Member) error {
+	addrs := slices.Clone(a.Seeds())
+	for _, other := range a.State.Read().Members() {
+		if other.ID != self.ID {
+			addrs = append(addrs, other.API)
+		}
+	}
+	if leader, _ := a.Raft.Leader(); leader == self.ID {
+		addrs = []string{self.API}
+	}
+	if len(addrs) == 0 {
+		return nil
+	}
+	// Shuffle the addresses, because any given peer may also be without a leader.
+	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
+	cl, err := client.New(client.Options{Addrs: addrs, TLS: a.TLS(), Timeout: 10 * time.Second})
+	if err != nil {
+		return err
+	}
+	return cl.Do(ctx, http.MethodPost, "/v1/cluster/announce", nil, self, nil)
+}

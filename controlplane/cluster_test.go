@@ -176,21 +176,10 @@ func (c *cluster) must(cl *client.Client, err error) *client.Client {
 
 func (c *cluster) await(desc string, ok func() bool) {
 	c.t.Helper()
-	await(c.t, desc, ok)
+	eventually(c.t, desc, ok)
 }
 
-func await(t *testing.T, desc string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(testTimeout); !ok(); {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("timed out after %s waiting until %s", testTimeout, desc)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: testTimeout, Interval: 50 * time.Millisecond}.Eventually
 
 // leader returns the index of the leader.
 func (c *cluster) leader() int {

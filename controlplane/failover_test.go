@@ -63,7 +63,7 @@ func (w *writers) run(at *client.Client, writer int) {
 func (w *writers) progress() {
 	w.t.Helper()
 	until := w.created.Load() + 5
-	await(w.t, "writes make progress", func() bool { return w.created.Load() >= until || w.t.Failed() })
+	eventually(w.t, "writes make progress", func() bool { return w.created.Load() >= until || w.t.Failed() })
 }
 
 // stopAndVerify stops the writers and checks that each acknowledged write was applied exactly once.

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
 
 // supervised is a node that runs the real binaries.
@@ -117,30 +117,25 @@ func (s *supervised) swap() {
 	if err := s.process.Process.Signal(syscall.SIGHUP); err != nil {
 		s.t.Fatal(err)
 	}
-	deadline := time.Now().Add(time.Minute)
-	for strings.Count(s.logs(), ready) == before {
-		if time.Now().After(deadline) {
-			s.t.Fatal("timed out waiting for the new worker")
-		}
-		<-time.After(10 * time.Millisecond)
-	}
+	poller := testenv.Poller{Timeout: time.Minute, Interval: 10 * time.Millisecond}
+	poller.Eventually(s.t, "the new worker is ready", func() bool { return strings.Count(s.logs(), ready) != before })
 }
 
 // shop returns an origin handler for both generated load and availability checks.
 func shop() http.Handler {
-	visited := visitors.Origin()
+	generated := loadgen.Origin()
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" {
 			_, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path)
 			return
 		}
-		visited.ServeHTTP(rw, r)
+		generated.ServeHTTP(rw, r)
 	})
 }
 
 // startLoad sends traffic to the site. The returned function stops it and reports failures.
 func (s *supervised) startLoad() (stopLoad func()) {
-	load := visitors.Start(context.WithoutCancel(s.t.Context()), visitors.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
+	load := loadgen.Start(context.WithoutCancel(s.t.Context()), loadgen.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
 	return func() {
 		s.t.Helper()
 		for _, o := range load.Stop() {

@@ -278,7 +278,7 @@ func TestIdentify_ExpiredCertificate(t *testing.T) {
 	})
 	a := f.at(0, "", cert)
 	a.call("POST", "/v1/edge/poll", report("n1")).want(200)
-	await(t, "certificate to expire", func() bool { return time.Now().After(cert.Leaf.NotAfter) })
+	eventually(t, "certificate to expire", func() bool { return time.Now().After(cert.Leaf.NotAfter) })
 	if got := a.call("POST", "/v1/edge/poll", report("n1")).want(401); got.Field != "certificate" {
 		t.Errorf("got %s", got.body)
 	}

@@ -31,7 +31,7 @@ func (a testClient) startBlocking(i, n int, path string, index uint64) <-chan re
 		sep = "&"
 	}
 	go func() { got <- a.call("GET", fmt.Sprintf("%s%sindex=%d&wait=1m", path, sep, index), nil) }()
-	await(a.f.t, "query to block", func() bool { return a.f.members[i].api.OpenBlocking() == n })
+	eventually(a.f.t, "query to block", func() bool { return a.f.members[i].api.OpenBlocking() == n })
 	return got
 }
 
@@ -98,7 +98,7 @@ func TestBlocking_Timeout(t *testing.T) {
 	go func() {
 		got <- f.at(0, red).call("GET", fmt.Sprintf("/v1/tenants/red?index=%d&wait=700ms", first.index()), nil)
 	}()
-	await(t, "query to block", func() bool { return f.members[0].api.OpenBlocking() == 1 })
+	eventually(t, "query to block", func() bool { return f.members[0].api.OpenBlocking() == 1 })
 	for i := range 5 { // same table, different object
 		f.rename("blue", fmt.Sprint("Blue ", i))
 	}
@@ -193,7 +193,7 @@ func TestBlocking_Limits(t *testing.T) {
 	for _, got := range []<-chan response{first, second, third} {
 		receive(t, "the change", got).want(200)
 	}
-	await(t, "no blocking queries", func() bool { return f.members[0].api.OpenBlocking() == 0 })
+	eventually(t, "no blocking queries", func() bool { return f.members[0].api.OpenBlocking() == 0 })
 }
 
 func TestBlocking_InvalidParameters(t *testing.T) {

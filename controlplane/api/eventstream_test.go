@@ -202,7 +202,7 @@ func TestTail_PerTenantLimit(t *testing.T) {
 	lines, _ := f.at(0, blue).stream("/v1/tenants/blue/events:tail")
 	next(t, lines)
 	hangUps[0]()
-	await(t, "a free slot", func() bool {
+	eventually(t, "a free slot", func() bool {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+f.members[0].addr+"/v1/tenants/red/events:tail", nil)
@@ -451,7 +451,7 @@ func TestTail_FollowSurvivesFailover(t *testing.T) {
 		})
 	}()
 	seen := func(what string, ok func() bool) {
-		await(t, what, func() bool {
+		eventually(t, what, func() bool {
 			mu.Lock()
 			defer mu.Unlock()
 			return ok()
@@ -459,7 +459,7 @@ func TestTail_FollowSurvivesFailover(t *testing.T) {
 	}
 	// A stream starts with the events stored after it opens.
 	first := eventAt(1, time.Now())
-	await(t, "the stream is open", func() bool { return f.members[0].api.OpenStreams() > 0 })
+	eventually(t, "the stream is open", func() bool { return f.members[0].api.OpenStreams() > 0 })
 	f.putEvent(first, 0, 1, 2)
 	seen("the first event", func() bool { return len(got) == 1 })
 	for seq := uint64(2); seq <= last; seq++ {

@@ -28,6 +28,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -430,18 +431,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(testTimeout); !ok(); {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("timed out after %s waiting for: %s", testTimeout, what)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: testTimeout, Interval: 5 * time.Millisecond}.Eventually
 
 type logBuffer struct {
 	mu sync.Mutex

@@ -124,7 +124,7 @@ func saturateNodeSlots(t *testing.T, slots int) (f *fixture, release func()) {
 		id := fleet.NodeID(fmt.Sprintf("n%d", i))
 		go func() { statuses <- f.at(0, "", f.nodeCert(id)).call("POST", "/v1/edge/poll", report(id)).status }()
 	}
-	await(t, "all slots to be taken", func() bool { return f.members[0].api.OpenNodes() == slots })
+	eventually(t, "all slots to be taken", func() bool { return f.members[0].api.OpenNodes() == slots })
 	return f, func() {
 		t.Helper()
 		for range cap(f.reports) + slots {
@@ -162,7 +162,7 @@ func TestNodeLimiter_ReservesCapacity(t *testing.T) {
 		t.Errorf("the metrics lack %q", want)
 	}
 	release()
-	await(t, "all slots to be free", func() bool { return f.members[0].api.OpenNodes() == 0 })
+	eventually(t, "all slots to be free", func() bool { return f.members[0].api.OpenNodes() == 0 })
 	late.call("POST", "/v1/edge/poll", report("n4")).want(200)
 }
 
@@ -180,10 +180,10 @@ func TestNodeLimiter_PerNodeShare(t *testing.T) {
 	}
 	go poll("n1")
 	go poll("n1")
-	await(t, "n1 to use its share", func() bool { return f.members[0].api.OpenNodes() == 2 })
+	eventually(t, "n1 to use its share", func() bool { return f.members[0].api.OpenNodes() == 2 })
 	f.at(0, "", f.nodeCert("n1")).call("POST", "/v1/edge/poll", report("n1")).want(503)
 	go poll("n2")
-	await(t, "n2 to get a slot", func() bool { return f.members[0].api.OpenNodes() == 3 })
+	eventually(t, "n2 to get a slot", func() bool { return f.members[0].api.OpenNodes() == 3 })
 	for range cap(f.reports) + 3 {
 		<-f.reports
 	}

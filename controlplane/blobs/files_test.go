@@ -14,6 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 func TestFiles_FetchesMissingContent(t *testing.T) {
@@ -50,13 +51,10 @@ func TestFiles_FetchesMissingContent(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Fatal("the missing content was not fetched")
 	}
-	for deadline := time.Now().Add(10 * time.Second); ; {
-		if b, err := two.Blob(d); err == nil && string(b) == string(content) {
-			break
-		} else if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
+	testenv.Poller{Timeout: 10 * time.Second, Interval: time.Millisecond}.Eventually(t, "the content is stored", func() bool {
+		b, err := two.Blob(d)
+		return err == nil && string(b) == string(content)
+	})
 	stop()
 	if err := <-done; err != nil {
 		t.Error(err)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/bus"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -231,20 +232,4 @@ func encode(t *testing.T, v any) []byte {
 	return b
 }
 
-// eventually retries try until it returns nil.
-func eventually(t *testing.T, desc string, try func() error) {
-	t.Helper()
-	var err error
-	deadline, tick := time.After(60*time.Second), time.NewTicker(50*time.Millisecond)
-	defer tick.Stop()
-	for {
-		if err = try(); err == nil {
-			return
-		}
-		select {
-		case <-deadline:
-			t.Fatalf("%s: %v", desc, err)
-		case <-tick.C:
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: time.Minute, Interval: 50 * time.Millisecond}.EventuallySucceeds

@@ -17,6 +17,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -247,20 +248,7 @@ func without(ms []*member, excluded *member) []*member {
 	return slices.DeleteFunc(slices.Clone(ms), func(m *member) bool { return m == excluded })
 }
 
-// eventually polls cond in real time.
-func eventually(t *testing.T, desc string, cond func() bool) {
-	t.Helper()
-	deadline := time.After(testTimeout)
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !cond() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatalf("timed out after %v waiting until %s", testTimeout, desc)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: testTimeout, Interval: 5 * time.Millisecond}.Eventually
 
 func mustContain(t *testing.T, err error, parts ...string) {
 	t.Helper()

@@ -20,23 +20,13 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/discovery"
 	"github.com/edgefleet/edgefleet/controlplane/discovery/consultest"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
 const testTimeout = 30 * time.Second
 
-func await(t *testing.T, desc string, ok func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	for !ok() {
-		select {
-		case <-ctx.Done():
-			t.Fatal("timed out waiting until " + desc)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: testTimeout, Interval: 20 * time.Millisecond}.Eventually
 
 func open(t *testing.T, o discovery.Options) *discovery.Consul {
 	t.Helper()
@@ -98,29 +88,29 @@ func TestWatch_FollowsHealthyInstances(t *testing.T) {
 	c := open(t, discovery.Options{Address: s.Address, Telemetry: tel})
 	all, blue := watch(t, c, "consul://web"), watch(t, c, "consul://web?tag=blue")
 	a, b := fleet.Instance{Address: "203.0.113.7", Port: 8080}, fleet.Instance{Address: "203.0.113.8", Port: 8080}
-	await(t, "the service is empty", func() bool { return all.is() && blue.is() })
+	eventually(t, "the service is empty", func() bool { return all.is() && blue.is() })
 	s.Register("w2", "web", b.Address, b.Port, "blue")
 	s.Register("w1", "web", a.Address, a.Port)
-	await(t, "both instances appear", func() bool { return all.is(a, b) && blue.is(b) })
+	eventually(t, "both instances appear", func() bool { return all.is(a, b) && blue.is(b) })
 	if err := s.API.Agent().EnableServiceMaintenance("w1", "test"); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the instance in maintenance disappears", func() bool { return all.is(b) })
+	eventually(t, "the instance in maintenance disappears", func() bool { return all.is(b) })
 	s.Deregister("w2")
-	await(t, "the service is empty again", func() bool { return all.is() && blue.is() })
+	eventually(t, "the service is empty again", func() bool { return all.is() && blue.is() })
 	s.Register("w3", "web", "", 80)
 	ip, _, _ := net.SplitHostPort(s.Address)
-	await(t, "an instance without an address uses its node's address", func() bool { return all.is(fleet.Instance{Address: ip, Port: 80}) })
+	eventually(t, "an instance without an address uses its node's address", func() bool { return all.is(fleet.Instance{Address: ip, Port: 80}) })
 
 	s.Kill()
-	await(t, "the failure is reported as degraded", func() bool {
+	eventually(t, "the failure is reported as degraded", func() bool {
 		return strings.Contains(all.failure(), "refused") && strings.Contains(tel.Health.Degraded()["consul"], "are unchanged") && c.Err() != nil
 	})
 	if len(tel.Health.Ready()) > 0 {
 		t.Errorf("not ready: %v", tel.Health.Ready())
 	}
 	s.Launch()
-	await(t, "the restarted agent reports an empty service", func() bool { return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0 })
+	eventually(t, "the restarted agent reports an empty service", func() bool { return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0 })
 }
 
 func TestWatch_InvalidResponses(t *testing.T) {
@@ -149,7 +139,7 @@ func TestWatch_InvalidResponses(t *testing.T) {
 			t.Cleanup(srv.Close)
 			c := open(t, discovery.Options{Address: srv.URL})
 			w := watch(t, c, "consul://web")
-			await(t, "the failure is reported", func() bool { return w.failure() != "<nil>" })
+			eventually(t, "the failure is reported", func() bool { return w.failure() != "<nil>" })
 			if text := w.failure(); len(text) > 600 || strings.Contains(text, "\n") {
 				t.Errorf("the error has %d bytes: %.300q", len(text), text)
 			}
@@ -173,7 +163,7 @@ func TestWatch_InvalidResponses(t *testing.T) {
 		t.Cleanup(srv.Close)
 		c := open(t, discovery.Options{Address: srv.URL})
 		w := watch(t, c, "consul://web")
-		await(t, "the valid entry appears", func() bool { return w.is(fleet.Instance{Address: "203.0.113.7", Port: 1}) })
+		eventually(t, "the valid entry appears", func() bool { return w.is(fleet.Instance{Address: "203.0.113.7", Port: 1}) })
 		got, err := c.Members(t.Context(), "any")
 		if diff := cmp.Diff([]string{"203.0.113.7:1"}, got); err != nil || diff != "" {
 			t.Error(err, diff)
@@ -220,7 +210,7 @@ func policyToken(t *testing.T, s *consultest.Server) string {
 		t.Fatal(err)
 	}
 	var token *api.ACLToken
-	await(t, "the policy and token are created", func() bool {
+	eventually(t, "the policy and token are created", func() bool {
 		if _, _, err = s.API.ACL().PolicyCreate(&api.ACLPolicy{Name: "edgefleet", Rules: string(rules)}, nil); err != nil && !strings.Contains(err.Error(), "already exists") {
 			return false
 		}

@@ -105,7 +105,7 @@ func awaitHealth(t *testing.T, s *consultest.Server, service string, want map[st
 			t.Log(cmp.Diff(want, got))
 		}
 	}()
-	await(t, service+" has the expected health", func() bool { got = s.Health(service); return maps.Equal(got, want) })
+	eventually(t, service+" has the expected health", func() bool { got = s.Health(service); return maps.Equal(got, want) })
 }
 
 func TestRegistrar_FollowsHealth(t *testing.T) {
@@ -139,11 +139,11 @@ func TestRegistrar_FollowsHealth(t *testing.T) {
 	c.node("n2", func(s *discovery.Service) { s.Maintenance = "cordoned" })
 	awaitHealth(t, s, nodes, map[string]string{"n1": "passing", "n2": "maintenance"})
 	s.Kill()
-	await(t, "health is degraded", func() bool { return tel.Health.Degraded()["consul"] != "" })
+	eventually(t, "health is degraded", func() bool { return tel.Health.Degraded()["consul"] != "" })
 	s.Launch()
 	awaitHealth(t, s, nodes, map[string]string{"n1": "passing", "n2": "maintenance"})
 	awaitHealth(t, s, members, map[string]string{"m1": "passing"})
-	await(t, "health recovers", func() bool { return tel.Health.Degraded()["consul"] == "" && r.Registered() == 3 })
+	eventually(t, "health recovers", func() bool { return tel.Health.Degraded()["consul"] == "" && r.Registered() == 3 })
 
 	c.change(func() { delete(c.nodes, "n2") })
 	awaitHealth(t, s, nodes, map[string]string{"n1": "passing"})
@@ -186,8 +186,8 @@ func TestRegistrar_LeaderHandover(t *testing.T) {
 	}
 	c.change(func() { c.leader = "" })
 	c.change(func() { c.leader = "m2" })
-	await(t, "the new leader owns the node registrations", func() bool { return ownedBy("m2") })
-	await(t, "the old leader has released them", func() bool { return first.Registered() == 1 && second.Registered() == 3 })
+	eventually(t, "the new leader owns the node registrations", func() bool { return ownedBy("m2") })
+	eventually(t, "the old leader has released them", func() bool { return first.Registered() == 1 && second.Registered() == 3 })
 	leaders, _, err := s.API.Health().Service("edgefleet-controlplane", "leader", true, nil)
 	if err != nil || len(leaders) != 1 || leaders[0].Service.Meta["edgefleet_object"] != "m2" {
 		t.Errorf("leaders %v %v", leaders, err)
@@ -198,7 +198,7 @@ func TestRegistrar_LeaderHandover(t *testing.T) {
 	if err := second.Stop(t.Context(), true); err != nil {
 		t.Error(err)
 	}
-	await(t, "m1 owns the node registrations", func() bool { return ownedBy("m1") })
+	eventually(t, "m1 owns the node registrations", func() bool { return ownedBy("m1") })
 	awaitHealth(t, s, "edgefleet-controlplane", map[string]string{"m1": "passing"})
 	cancel()
 	wg.Wait()
@@ -234,13 +234,13 @@ func TestRegistrar_RejectionDoesNotBlockOthers(t *testing.T) {
 	tel := observability.Discard()
 	r := c.run(t, "m1", discovery.Options{Address: s.Address, Telemetry: tel})
 	awaitHealth(t, s, "edgefleet-edge", map[string]string{"n2": "passing"})
-	await(t, "the rejection is reported", func() bool { return strings.Contains(tel.Health.Degraded()["consul"], "n1") })
+	eventually(t, "the rejection is reported", func() bool { return strings.Contains(tel.Health.Degraded()["consul"], "n1") })
 	c.node("n2", func(s *discovery.Service) { s.Status = discovery.Critical })
 	awaitHealth(t, s, "edgefleet-edge", map[string]string{"n2": "critical"})
 	c.change(func() { delete(c.nodes, "n2") })
 	awaitHealth(t, s, "edgefleet-edge", map[string]string{})
 	c.node("n1", func(s *discovery.Service) { s.Address = "198.51.100.1" })
 	awaitHealth(t, s, "edgefleet-edge", map[string]string{"n1": "passing"})
-	await(t, "the rejection is cleared", func() bool { return len(tel.Health.Degraded()) == 0 })
+	eventually(t, "the rejection is cleared", func() bool { return len(tel.Health.Degraded()) == 0 })
 	r.stopRun()
 }

@@ -128,19 +128,14 @@ func lookup(t *testing.T, server netip.AddrPort, name string, typ uint16) []stri
 	return out
 }
 
-// eventually waits until a server returns exactly the wanted records.
-func eventually(t *testing.T, server netip.AddrPort, name string, typ uint16, want ...string) {
+// waitForRecords waits until a server returns exactly the wanted records.
+func waitForRecords(t *testing.T, server netip.AddrPort, name string, typ uint16, want ...string) {
 	t.Helper()
 	var got []string
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(60 * time.Second); time.Now().Before(deadline); {
-		if got = lookup(t, server, name, typ); slices.Equal(got, want) {
-			return
-		}
-		<-tick.C
+	poller := testenv.Poller{Timeout: time.Minute, Interval: 50 * time.Millisecond}
+	if !poller.Poll(func() bool { got = lookup(t, server, name, typ); return slices.Equal(got, want) }) {
+		t.Fatalf("%s %s is %q, want %q", name, mdns.TypeToString[typ], got, want)
 	}
-	t.Fatalf("%s %s is %q, want %q", name, mdns.TypeToString[typ], got, want)
 }
 
 // mutableSource is a Source that can be modified.
@@ -201,7 +196,7 @@ func TestTransfer_BINDSecondary(t *testing.T) {
 	startBIND(t, bind, fmt.Sprintf(`server 127.0.0.1 { keys { transfer; }; };
 zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer; }; file "edge.db"; };`, s.Addr().Port()), map[string]string{})
 
-	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
 	for _, tc := range []struct {
 		name string
 		typ  uint16
@@ -214,14 +209,14 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 		{"m2.ns.edge.example.", mdns.TypeAAAA, []string{"3600 2001:db8::2"}},
 		{"gone.edge.example.", mdns.TypeA, []string{"NXDOMAIN"}},
 	} {
-		eventually(t, bind, tc.name, tc.typ, tc.want...)
+		waitForRecords(t, bind, tc.name, tc.typ, tc.want...)
 	}
 
 	// The secondary receives every change, including across a serial wraparound.
 	for i := range 4 {
 		token := fmt.Sprintf("token-%d", i+2)
 		src.change(func(f *fixed) { f.dcv["abc"] = []string{token} })
-		eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, fmt.Sprintf("1 %q", token))
+		waitForRecords(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, fmt.Sprintf("1 %q", token))
 	}
 
 	// Await waits for the secondary and skips the unreachable server.
@@ -240,7 +235,7 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 	}
 
 	src.change(func(f *fixed) { delete(f.labels, "def") })
-	eventually(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
+	waitForRecords(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
 	if p := s.Secondaries(); len(p) != 1 || p[0].Err != nil || p[0].At.IsZero() {
 		t.Errorf("%+v", p)
 	}
@@ -315,20 +310,20 @@ func TestPush_BINDPrimary(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	waitFor(t, "an error while the primary is down", func() bool { return p.Status().Err != nil })
+	eventually(t, "an error while the primary is down", func() bool { return p.Status().Err != nil })
 
 	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-update { key transfer; }; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
-	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
-	eventually(t, bind, "abc.edge.example.", mdns.TypeCAA, `20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`)
-	eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-1"`)
-	eventually(t, bind, "old.edge.example.", mdns.TypeA, "NXDOMAIN")
-	waitFor(t, "no error", func() bool { return p.Status().Err == nil })
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeCAA, `20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`)
+	waitForRecords(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-1"`)
+	waitForRecords(t, bind, "old.edge.example.", mdns.TypeA, "NXDOMAIN")
+	eventually(t, "no error", func() bool { return p.Status().Err == nil })
 	checkUnmanaged := func() {
 		t.Helper()
-		eventually(t, bind, "www.edge.example.", mdns.TypeA, "300 192.0.2.80")
-		eventually(t, bind, "abc.edge.example.", mdns.TypeMX, "300 10 mail.operator.example.")
-		eventually(t, bind, "notours.dcv.edge.example.", mdns.TypeTXT, `300 "theirs"`)
-		eventually(t, bind, "edge.example.", mdns.TypeNS, "300 ns.operator.example.")
+		waitForRecords(t, bind, "www.edge.example.", mdns.TypeA, "300 192.0.2.80")
+		waitForRecords(t, bind, "abc.edge.example.", mdns.TypeMX, "300 10 mail.operator.example.")
+		waitForRecords(t, bind, "notours.dcv.edge.example.", mdns.TypeTXT, `300 "theirs"`)
+		waitForRecords(t, bind, "edge.example.", mdns.TypeNS, "300 ns.operator.example.")
 	}
 	checkUnmanaged()
 
@@ -338,10 +333,10 @@ func TestPush_BINDPrimary(t *testing.T) {
 		f.labels["abc"] = []dns.Edge{edge(10, "198.51.100.8")}
 		delete(f.labels, "def")
 	})
-	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.8")
-	eventually(t, bind, "abc.edge.example.", mdns.TypeAAAA)
-	eventually(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-2"`)
-	eventually(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.8")
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeAAAA)
+	waitForRecords(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-2"`)
+	waitForRecords(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
 
 	// External changes to managed records are reverted.
 	m := new(mdns.Msg).SetUpdate("edge.example.")
@@ -357,22 +352,13 @@ func TestPush_BINDPrimary(t *testing.T) {
 	if r, _, err := c.ExchangeContext(t.Context(), m, bind.String()); err != nil || r.Rcode != mdns.RcodeSuccess {
 		t.Fatal(r, err)
 	}
-	eventually(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.8")
-	eventually(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
-	eventually(t, bind, "their.edge.example.", mdns.TypeA, "300 203.0.113.5")
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.8")
+	waitForRecords(t, bind, "def.edge.example.", mdns.TypeA, "NXDOMAIN")
+	waitForRecords(t, bind, "their.edge.example.", mdns.TypeA, "300 203.0.113.5")
 	checkUnmanaged()
 }
 
-func waitFor(t *testing.T, desc string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(60 * time.Second); !ok(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", desc)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: time.Minute, Interval: 20 * time.Millisecond}.Eventually
 
 func TestPush_ReportsRejectedUpdate(t *testing.T) {
 	bind := freePort(t)
@@ -381,7 +367,7 @@ func TestPush_ReportsRejectedUpdate(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
-	waitFor(t, "a rejected update", func() bool {
+	eventually(t, "a rejected update", func() bool {
 		err := p.Status().Err
 		return err != nil && strings.Contains(err.Error(), "REFUSED") && strings.Contains(err.Error(), "allows updates with key transfer.")
 	})

@@ -21,6 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/events/storetest"
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -37,20 +38,7 @@ func scrape(t testing.TB, tel *observability.Telemetry, series string) string {
 	return ""
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(40 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-deadline.C:
-			t.Fatalf("timed out after 40s waiting until: %s", what)
-		case <-tick.C:
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: 40 * time.Second, Interval: 10 * time.Millisecond}.Eventually
 
 // natsServer is an embedded JetStream server that can be stopped, wiped and restarted on the same port.
 type natsServer struct {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 

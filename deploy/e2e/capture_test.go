@@ -149,7 +149,7 @@ func newTap(t *testing.T, f *devFleet, data string, cluster fleet.ClusterID) *ta
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the tap is connected to every member", func() bool { return srv.NumRoutes() >= len(f.Members) })
+	eventually(t, "the tap is connected to every member", func() bool { return srv.NumRoutes() >= len(f.Members) })
 	return p
 }
 

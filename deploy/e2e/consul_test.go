@@ -34,7 +34,7 @@ func TestConsul_ServiceAsOrigin(t *testing.T) {
 	})
 	awaitHealth := func(service string, want map[string]string) {
 		t.Helper()
-		await(t, service+" has the expected health", func() bool { return maps.Equal(s.Health(service), want) })
+		eventually(t, service+" has the expected health", func() bool { return maps.Equal(s.Health(service), want) })
 	}
 	const members, edges = "edgefleet-controlplane", "edgefleet-edge"
 	awaitHealth(members, map[string]string{"m1": "passing", "m2": "passing"}) // m2 discovered m1 through Consul
@@ -45,7 +45,7 @@ func TestConsul_ServiceAsOrigin(t *testing.T) {
 	v := newEdgeClient(t, host, f.Edges[0].Address, nil)
 	awaitResponse := func(status int, words string) {
 		t.Helper()
-		await(t, strconv.Itoa(status)+" at the edge", func() bool {
+		eventually(t, strconv.Itoa(status)+" at the edge", func() bool {
 			// ACME challenges are forwarded to the origin before the host has a certificate, for the customer's ACME
 			// client.
 			got, body, err := v.get(t.Context(), "http", "/.well-known/acme-challenge/x")

@@ -265,7 +265,7 @@ func (d *proxiedCluster) enroll(t *testing.T, e *runningEdge) {
 // awaitNodes waits until every node is serving.
 func (d *proxiedCluster) awaitNodes(t *testing.T) {
 	t.Helper()
-	await(t, "every node is up", func() bool {
+	eventually(t, "every node is up", func() bool {
 		ns, err := client.All[fleet.Node](t.Context(), d.operator, "/v1/nodes", nil)
 		return err == nil && len(ns) == len(d.edges) && !slices.ContainsFunc(ns, func(n fleet.Node) bool { return !n.Observed.Serving })
 	})
@@ -320,7 +320,7 @@ func (d *proxiedCluster) awaitActive(t *testing.T, path string) fleet.HostObserv
 			t.Logf("%s: %+v", path, last.Observed)
 		}
 	}()
-	await(t, path+" is active", func() bool {
+	eventually(t, path+" is active", func() bool {
 		h, err := client.Get[apiv1.HostView](t.Context(), d.tenant, path, nil)
 		last = h
 		return err == nil && isActive(h.Observed)
@@ -353,7 +353,7 @@ func (d *proxiedCluster) awaitLive(t *testing.T, before fleet.Version) {
 			t.Logf("status: %+v; before: %+v", last, before)
 		}
 	}()
-	await(t, "the rules are live on 2/2 nodes", func() bool {
+	eventually(t, "the rules are live on 2/2 nodes", func() bool {
 		s, err := d.rulesetStatus(t)
 		last = s
 		return err == nil && s.Version.Compare(before) > 0 && s.Nodes == 2 && s.Live == 2 && len(s.Waiting) == 0
@@ -407,7 +407,7 @@ func (d *proxiedCluster) checkTransport(t *testing.T, open, blocked string, run 
 func (d *proxiedCluster) awaitConnected(t *testing.T, want float64) {
 	t.Helper()
 	for _, e := range d.edges {
-		await(t, fmt.Sprintf("%s is connected: %v", e.id, want), func() bool {
+		eventually(t, fmt.Sprintf("%s is connected: %v", e.id, want), func() bool {
 			got, ok := series(t, e.at(9180))["edgefleet_node_session_connected"]
 			return ok && got == want
 		})
@@ -473,11 +473,11 @@ func (d *proxiedCluster) testIsolation(t *testing.T, paths []string) {
 	page := marker("alone")
 	d.checkLastKnownGood(t, page+"-before", paths, late)
 	for _, e := range d.edges {
-		await(t, e.id+" has spooled the events", func() bool { return e.metric(t, "edgefleet_spool_events") > 0 })
+		eventually(t, e.id+" has spooled the events", func() bool { return e.metric(t, "edgefleet_spool_events") > 0 })
 	}
 	d.edges[0].kill(t)
 	d.edges[0].start("")
-	await(t, "the killed node serves again", func() bool {
+	eventually(t, "the killed node serves again", func() bool {
 		status, _, err := d.clients[0].get(t.Context(), "https", "/")
 		return err == nil && status == http.StatusOK
 	})
@@ -490,7 +490,7 @@ func (d *proxiedCluster) testIsolation(t *testing.T, paths []string) {
 		v.expect(t, http.StatusForbidden, late)
 		for _, when := range []string{"-before", "-after"} {
 			at := page + when + d.edges[i].id
-			await(t, "the event of "+at, func() bool {
+			eventually(t, "the event of "+at, func() bool {
 				e, ok := eventOf(t, d.tenant, proxiedTenant, at)
 				return ok && string(e.NodeID) == d.edges[i].id
 			})

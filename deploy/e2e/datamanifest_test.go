@@ -186,7 +186,7 @@ func collectFields(prefix string, v any, to map[string]bool) {
 // testDataManifest intercepts all traffic from nodes to the member and compares it with the tenant's data manifest.
 func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	for _, e := range d.edges {
-		await(t, e.id+" has drained its spool", func() bool { return e.metric(t, "edgefleet_spool_events") == 0 })
+		eventually(t, e.id+" has drained its spool", func() bool { return e.metric(t, "edgefleet_spool_events") == 0 })
 	}
 	stored := d.storedEvents(t)
 	fresh := d.prepareNode(t, "n3")
@@ -203,15 +203,15 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	d.sendSecrets(t, page, secret)
 	d.triggerCounters(t, w)
 	var listed apiv1.DataManifest
-	await(t, "the data manifest counts endpoint usage", func() bool {
+	eventually(t, "the data manifest counts endpoint usage", func() bool {
 		var err error
 		listed, err = client.Get[apiv1.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
 		return err == nil && listed.Count(fleet.DataUsage).Count > 0
 	})
-	await(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, proxiedTenant, page); return ok })
+	eventually(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, proxiedTenant, page); return ok })
 	d.nats.block()
 	d.addRule(t)
-	await(t, "nodes fetch blobs over HTTPS", func() bool {
+	eventually(t, "nodes fetch blobs over HTTPS", func() bool {
 		ms, _ := w.messages(t)
 		return slices.ContainsFunc(ms, func(m message) bool { return strings.HasPrefix(m.transport, "https GET /v1/edge/blobs/") })
 	})
@@ -223,7 +223,7 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 		t.Errorf("%d bytes left the nodes; contains the secret: %v, want false; contains the event: %v, want true", len(all), bytes.Contains(all, []byte(secret)), bytes.Contains(all, []byte(page)))
 	}
 	d.checkDeclared(t, listed, messages)
-	await(t, "sent, stored and counted events agree", func() bool {
+	eventually(t, "sent, stored and counted events agree", func() bool {
 		sent, now, hits := map[fleet.EventID]bool{}, d.storedEvents(t), uint64(0)
 		messages, _ := w.messages(t)
 		for _, m := range messages {
@@ -295,7 +295,7 @@ func (d *proxiedCluster) triggerCounters(t *testing.T, w *interceptor) {
 	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a node publishes rate limit counters", func() bool {
+	eventually(t, "a node publishes rate limit counters", func() bool {
 		for range 20 {
 			d.clients[0].expect(t, http.StatusOK, "/")
 		}

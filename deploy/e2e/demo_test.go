@@ -52,7 +52,7 @@ func TestDevfleet_KillLeavesNoProcesses(t *testing.T) {
 	}
 	kill := sync.OnceFunc(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
 	defer kill()
-	await(t, "the fleet is ready", func() bool {
+	eventually(t, "the fleet is ready", func() bool {
 		if strings.Contains(out.String(), "✗") {
 			t.Fatalf("the demo failed:\n%s", out)
 		}
@@ -64,7 +64,7 @@ func TestDevfleet_KillLeavesNoProcesses(t *testing.T) {
 		t.Fatalf("found %d processes, want at least %d: %q", len(got), want, got)
 	}
 	kill()
-	if !eventually(t, func() bool { return len(processesUsing(t, home)) == 0 }) {
+	if !poller.Poll(func() bool { return len(processesUsing(t, home)) == 0 }) {
 		t.Errorf("processes outlive devfleet: %q", processesUsing(t, home))
 	}
 }

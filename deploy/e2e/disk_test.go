@@ -165,7 +165,7 @@ func TestFullDisk(t *testing.T) {
 	if !errors.Is(o.err, fleet.ErrUnavailable) || len(o.deleted) == 0 {
 		t.Errorf("after %d rules: got %v, want ErrUnavailable", len(o.deleted), o.err)
 	}
-	await(t, "/readyz reports the full disk", func() bool {
+	eventually(t, "/readyz reports the full disk", func() bool {
 		status, body := m.ready()
 		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body, "no space left") && strings.Contains(body, "free disk space and restart")
 	})

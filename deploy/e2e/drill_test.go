@@ -82,7 +82,7 @@ func startDrillCluster(t *testing.T) []*service {
 		m.configure("drills: true", "raft_timeout: 500ms", "region: "+region)
 		var token string
 		add := func(region string) {
-			await(t, "a join token is created", func() bool {
+			eventually(t, "a join token is created", func() bool {
 				r := first.fleetctl("cluster", "add", id, "--region", region)
 				token = strings.TrimSpace(r.stdout)
 				return r.code == 0
@@ -96,7 +96,7 @@ func startDrillCluster(t *testing.T) []*service {
 		}
 		all = append(all, supervise(t, m))
 	}
-	await(t, "three members vote", func() bool {
+	eventually(t, "three members vote", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](t.Context(), first.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
@@ -140,7 +140,7 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 	}
 	status := func() (s apiv1.ClusterStatus) {
 		t.Helper()
-		await(t, "there is a leader", func() bool {
+		eventually(t, "there is a leader", func() bool {
 			return json.Unmarshal([]byte(ctl("cluster", "status", "-o", "json").stdout), &s) == nil && s.Leader != ""
 		})
 		return s

@@ -59,7 +59,7 @@ func (d *loadedFleet) awaitEvents(pages []string) {
 	d.t.Helper()
 	for _, m := range d.Members {
 		memberClient, missing := d.client(d.t, d.TenantToken, m.API), pages
-		ok := eventually(d.t, func() bool {
+		ok := poller.Poll(func() bool {
 			all, err := client.All[fleet.Event](d.t.Context(), memberClient, tenantPath(d.Tenant, "events"), map[string][]string{"limit": {"100"}})
 			if err != nil {
 				return false
@@ -104,7 +104,7 @@ func TestEvents_SurviveMemberLoss(t *testing.T) {
 	}
 	d.awaitEvents(pages)
 	var accounts []fleet.EventLedger
-	await(t, "no events are spooled", func() bool {
+	eventually(t, "no events are spooled", func() bool {
 		var err error
 		accounts, err = client.All[fleet.EventLedger](t.Context(), d.tenant(t), "/v1/events/ledger", map[string][]string{"tenant": {string(d.Tenant)}})
 		return err == nil && !slices.ContainsFunc(accounts, func(a fleet.EventLedger) bool { return a.Spooled > 0 })

@@ -128,7 +128,7 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 	}
 	write(t, a.path("operator.token"), token)
 	a.launch()
-	await(t, "the control plane is back", func() bool {
+	eventually(t, "the control plane is back", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](t.Context(), a.operator, "/v1/cluster", nil)
 		return err == nil && s.Leader == "m1"
 	})
@@ -186,7 +186,7 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	}
 
 	a.reconnect()
-	await(t, "the name is free", func() bool {
+	eventually(t, "the name is free", func() bool {
 		_, err := a.show(t, a.deleted)
 		return errors.Is(err, fleet.ErrNotFound)
 	})
@@ -256,7 +256,7 @@ func (a *hostScenario) checkResumption(t *testing.T) {
 	}
 	second.stop()
 	second.start("")
-	await(t, second.id+" serves again", func() bool {
+	eventually(t, second.id+" serves again", func() bool {
 		conn, err := a.dial(t, second, a.host, nil)
 		if err == nil {
 			_ = conn.Close()

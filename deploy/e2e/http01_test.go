@@ -33,7 +33,7 @@ func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok
 			t.Logf("%s: %+v", name, last.Observed)
 		}
 	}()
-	await(t, fmt.Sprintf("%s is %s", name, state), func() bool {
+	eventually(t, fmt.Sprintf("%s is %s", name, state), func() bool {
 		h, err := client.Get[apiv1.HostView](t.Context(), c, path, nil)
 		if err == nil {
 			last = h
@@ -146,7 +146,7 @@ func (f *devFleet) checkEvents(t *testing.T, name fleet.HostName, clients []edge
 		page := marker("http01")
 		v.expect(t, http.StatusForbidden, attack(page))
 		var e fleet.Event
-		await(t, "the event of "+page, func() (ok bool) {
+		eventually(t, "the event of "+page, func() (ok bool) {
 			e, ok = eventOf(t, c, f.Tenant, page)
 			return ok
 		})
@@ -159,7 +159,7 @@ func (f *devFleet) checkEvents(t *testing.T, name fleet.HostName, clients []edge
 		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, " added; ") || !strings.Contains(out, "suppresses findings in") {
 			t.Errorf("mark-fp output: %s", out)
 		}
-		await(t, "the false positive passes", func() bool {
+		eventually(t, "the false positive passes", func() bool {
 			status, _, err := v.get(t.Context(), "https", attack(page))
 			return err == nil && status == http.StatusOK
 		})

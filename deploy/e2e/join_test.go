@@ -37,7 +37,7 @@ func TestJoinToken_Rejected(t *testing.T) {
 	expired := c.must("node", "join-token", "--ttl", "1s")
 	expiredMember := c.must("cluster", "join-token", "--ttl", "1s")
 	expiry := time.Now().Add(1100 * time.Millisecond)
-	await(t, "the tokens expire", func() bool { return time.Now().After(expiry) })
+	eventually(t, "the tokens expire", func() bool { return time.Now().After(expiry) })
 	foreign, foreignMember := other.must("node", "join-token"), other.must("cluster", "join-token")
 	const fresh = "fleetctl node join-token"
 
@@ -134,7 +134,7 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 		}
 		waitExit(t, cmd, syscall.SIGKILL, 30*time.Second)
 	})
-	await(t, "n1 is up", func() bool {
+	eventually(t, "n1 is up", func() bool {
 		n, err := client.Get[fleet.Node](t.Context(), c.client(), "/v1/nodes/n1", nil)
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
@@ -241,11 +241,11 @@ func TestClockSkew(t *testing.T) {
 			c.noError(err)
 			return c.fleetctl("cluster", "check").stdout
 		}
-		await(t, "the check warns", func() bool {
+		eventually(t, "the check warns", func() bool {
 			out := check(time.Now().Add(-5 * time.Minute))
 			return strings.Contains(out, "the clock of n2 is off by 5m") && strings.Contains(out, "NTP")
 		})
-		await(t, "the warning clears", func() bool { return !strings.Contains(check(time.Now()), "the clock of n2") })
+		eventually(t, "the warning clears", func() bool { return !strings.Contains(check(time.Now()), "the clock of n2") })
 	})
 	t.Run("node cannot report for another node", func(t *testing.T) {
 		c := c.forTest(t)

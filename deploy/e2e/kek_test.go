@@ -57,7 +57,7 @@ func (l *runbookEnv) rotateKEK() {
 		l.t.Errorf("rotate before any member loaded the key: %d %s", res.code, res.stderr)
 	}
 	r.mustRun("systemctl restart edgefleet-controlplane")
-	await(l.t, "m1 has loaded both", func() bool {
+	eventually(l.t, "m1 has loaded both", func() bool {
 		s := l.m1.kekStatus()
 		return len(s.Members) == 3 && slices.Equal(s.Members[0].Keys, both)
 	})
@@ -70,14 +70,14 @@ func (l *runbookEnv) rotateKEK() {
 		write(l.t, m.kek, l.escrow)
 		m.stop()
 		m.launch()
-		await(l.t, m.id+" has loaded both", func() bool {
+		eventually(l.t, m.id+" has loaded both", func() bool {
 			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
 			return i >= 0
 		})
 	}
 	r.expectContains(r.mustRun("fleetctl cluster kek show"), old+" is active; no secrets await re-encryption")
 	r.expectContains(r.mustRun(`fleetctl cluster kek rotate --reason "yearly"`), newest+" is active")
-	await(l.t, "every secret is re-encrypted", func() bool { s := l.m1.kekStatus(); return s.ActiveKey == newest && s.Waiting == 0 })
+	eventually(l.t, "every secret is re-encrypted", func() bool { s := l.m1.kekStatus(); return s.ActiveKey == newest && s.Waiting == 0 })
 	r.mustRun("fleetctl cluster snapshot save after-the-rotation.snapshot")
 	r.mustRun("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
 	for _, m := range others {
@@ -89,9 +89,9 @@ func (l *runbookEnv) rotateKEK() {
 		m.stop()
 		m.launch()
 	}
-	await(l.t, "every member has only the new key", func() bool { return allHaveKEKs(l.m1.kekStatus(), 3, newest) })
+	eventually(l.t, "every member has only the new key", func() bool { return allHaveKEKs(l.m1.kekStatus(), 3, newest) })
 	l.m1.must("tenant", "add", "rotated")
-	await(l.t, "the cluster decrypts its secrets", func() bool {
+	eventually(l.t, "the cluster decrypts its secrets", func() bool {
 		return strings.Contains(l.m1.fleetctl("cluster", "check").stdout, "decrypts the cluster's secrets")
 	})
 }
@@ -123,7 +123,7 @@ func (d *loadedFleet) kekStatus() (s apiv1.KEKStatus) {
 
 func (d *loadedFleet) awaitKEKs(names ...string) {
 	d.t.Helper()
-	await(d.t, "every member has "+strings.Join(names, " and "), func() bool { return allHaveKEKs(d.kekStatus(), 3, names...) })
+	eventually(d.t, "every member has "+strings.Join(names, " and "), func() bool { return allHaveKEKs(d.kekStatus(), 3, names...) })
 }
 
 func TestKEK_RotationUnderTraffic(t *testing.T) {
@@ -150,13 +150,13 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 		write(t, d.kekFile(m), escrow)
 		d.do("kill", m)
 		d.do("start", m)
-		await(t, m+" has both keys", func() bool {
+		eventually(t, m+" has both keys", func() bool {
 			return slices.ContainsFunc(d.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
 		})
 	}
 	d.awaitKEKs(both...)
 	d.ctl("cluster", "kek", "rotate")
-	await(t, "every secret is re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
+	eventually(t, "every secret is re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
 
 	// Remove the old key from all members and restart them together.
 	for _, m := range members {
@@ -183,7 +183,7 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 	d.awaitKEKs(both...)
 	d.ctl(restore...)
 	d.checkPropagation(1)
-	await(t, "the restored secrets are re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
+	eventually(t, "the restored secrets are re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
 	d.checkTraffic()
 
 	// After the failures, rotation and restore, no secret may have leaked.
@@ -261,12 +261,12 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 	}
 	// The replicated log starts with secrets that were encrypted with the old key.
 	m2 := join("m2", string(read(t, m1.kek)))
-	await(t, "m2 has decrypted the secrets", func() bool {
+	eventually(t, "m2 has decrypted the secrets", func() bool {
 		s := m1.kekStatus()
 		return len(s.Members) == 2 && slices.Equal(s.Members[1].Keys, both[1:]) && m2.running()
 	})
 	m3 := join("m3", first)
-	await(t, "m3 exits", func() bool { return !m3.running() })
+	eventually(t, "m3 exits", func() bool { return !m3.running() })
 	if err := m3.cmd.Wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") || !strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
 		t.Errorf("m3 exited with %v: %s", err, m3.log)
 	}
@@ -300,7 +300,7 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	}
 	m2.launch()
 	old := m1.kekStatus().ActiveKey
-	await(t, "m2 has decrypted the secrets", has(old))
+	eventually(t, "m2 has decrypted the secrets", has(old))
 	m2.stop()
 	stale := filepath.Join(t.TempDir(), "away")
 	if err := os.CopyFS(stale, os.DirFS(m2.data())); err != nil {
@@ -312,7 +312,7 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	m1.stop()
 	m1.start()
 	m2.launch()
-	await(t, "both have both keys", has(both...))
+	eventually(t, "both have both keys", has(both...))
 	m1.must("cluster", "kek", "rotate")
 	for _, m := range []*member{m1, m2} {
 		m.stop()
@@ -327,7 +327,7 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	m2.launch()
-	await(t, "m2 has decrypted the secrets with the new key", has(both[1]))
+	eventually(t, "m2 has decrypted the secrets with the new key", has(both[1]))
 }
 
 const chapterKEKGone = "The key-encryption key is missing"
@@ -355,7 +355,7 @@ func TestKEK_FileMissing(t *testing.T) {
 			return i >= 0
 		}
 	}
-	await(t, "m2 votes, with its key", func() bool {
+	eventually(t, "m2 votes, with its key", func() bool {
 		return has(name...)() && strings.Count(m1.fleetctl("cluster", "members").stdout, "voter") == 2
 	})
 	book := openRunbook(t)
@@ -372,20 +372,20 @@ func TestKEK_FileMissing(t *testing.T) {
 			t.Fatal(err)
 		}
 		m2.launch()
-		await(t, "m2 runs without its key, "+desc, has())
-		await(t, "m2 is ready and reports the missing key", func() bool {
+		eventually(t, "m2 runs without its key, "+desc, has())
+		eventually(t, "m2 is ready and reports the missing key", func() bool {
 			status, body := m2.ready()
 			return status == 200 && strings.Contains(body, m2.kek) && strings.Contains(body, "copy the key from another member")
 		})
-		await(t, "a tenant is added", func() bool { return m1.fleetctl("tenant", "add", desc).code == fleet.ExitOK })
-		await(t, "the log reports the missing key, "+desc, func() bool {
+		eventually(t, "a tenant is added", func() bool { return m1.fleetctl("tenant", "add", desc).code == fleet.ExitOK })
+		eventually(t, "the log reports the missing key, "+desc, func() bool {
 			return strings.Contains(m2.log.String(), "no key-encryption key") && strings.Contains(m2.log.String(), m2.kek)
 		})
 		if err := os.RemoveAll(m2.kek); err != nil {
 			t.Fatal(err)
 		}
 		write(t, m2.kek, key)
-		await(t, "m2 has its key again", has(name...))
+		eventually(t, "m2 has its key again", has(name...))
 	}
 
 	// Key removed at run time: the member keeps using the key in memory and warns against a restart.
@@ -393,19 +393,19 @@ func TestKEK_FileMissing(t *testing.T) {
 		if err := os.Remove(m.kek); err != nil {
 			t.Fatal(err)
 		}
-		await(t, desc+" reports the missing key", func() bool {
+		eventually(t, desc+" reports the missing key", func() bool {
 			status, body := m.ready()
 			return status == 200 && strings.Contains(body, m.kek) && strings.Contains(body, "which a restart would lose")
 		})
-		await(t, desc+" logs a warning", func() bool { return strings.Contains(m.log.String(), "do not restart this member") })
-		await(t, "a join token is created", func() bool { return m1.fleetctl("node", "join-token").code == fleet.ExitOK })
+		eventually(t, desc+" logs a warning", func() bool { return strings.Contains(m.log.String(), "do not restart this member") })
+		eventually(t, "a join token is created", func() bool { return m1.fleetctl("node", "join-token").code == fleet.ExitOK })
 		if m == m1 {
 			r.expectContains(r.tryRun("fleetctl cluster check").stdout, "key-encryption key", "which a restart would lose")
 			r.expectContains(r.mustRun("fleetctl cluster kek show"), name[0]+" is active")
 			r.expectContains(r.curl("http://"+m1.at(8444)+"/metrics"), "edgefleet_kek_loaded 1", "edgefleet_kek_provider_up 0")
 		}
 		write(t, m.kek, key)
-		await(t, desc+" clears the warning", func() bool {
+		eventually(t, desc+" clears the warning", func() bool {
 			_, body := m.ready()
 			return body != "" && !strings.Contains(body, m.kek)
 		})
@@ -439,10 +439,10 @@ func TestKEK_SystemdCredential(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.start()
-	await(t, "the member reports the missing credential", func() bool {
+	eventually(t, "the member reports the missing credential", func() bool {
 		_, body := m.ready()
 		return strings.Contains(body, "systemd credential kek") && strings.Contains(body, "LoadCredential")
 	})
 	installKey()
-	await(t, "the member has its key", func() bool { return m.fleetctl("node", "join-token").code == fleet.ExitOK })
+	eventually(t, "the member has its key", func() bool { return m.fleetctl("node", "join-token").code == fleet.ExitOK })
 }

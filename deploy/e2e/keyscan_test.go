@@ -57,8 +57,8 @@ func (s *secrets) scan() {
 	s.t.Logf("secrets: %v", s.counts)
 	s.awaitCaptures()
 	s.ctl("incident", "open", "the shop is slow", "--severity", "high", "--affects", string(s.Tenant), "--reason", "ticket 9")
-	await(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.received("n") && s.receiver.received("in-") })
-	await(s.t, "a scheduled backup exists", func() bool {
+	eventually(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.received("n") && s.receiver.received("in-") })
+	eventually(s.t, "a scheduled backup exists", func() bool {
 		backups, err := filepath.Glob(filepath.Join(s.dir, "backups", "*"))
 		return err == nil && len(backups) > 0
 	})
@@ -113,11 +113,11 @@ func (s *secrets) awaitCaptures() {
 			s.t.Logf("messages: %v", kinds)
 		}
 	}()
-	await(s.t, "messages of every kind were captured", func() bool {
+	eventually(s.t, "messages of every kind were captured", func() bool {
 		_, kinds = s.tap.captured()
 		return !slices.ContainsFunc([]string{"hd", "poll", "blob", "st", "ev", "_INBOX"}, func(k string) bool { return kinds[k] == 0 })
 	})
-	await(s.t, "traces and metrics were pushed", func() bool {
+	eventually(s.t, "traces and metrics were pushed", func() bool {
 		return s.collector.has("/v1/traces", "controlplane") && s.collector.has("/v1/metrics", "controlplane", "edgenode")
 	})
 }
@@ -217,7 +217,7 @@ func (s *secrets) restartNode(t *testing.T, node fleet.NodeID) {
 	s.do("kill", string(node))
 	s.do("start", string(node))
 	for i, e := range s.Edges {
-		await(t, e.ID+" serves", func() bool {
+		eventually(t, e.ID+" serves", func() bool {
 			status, _, err := s.clients[i].get(t.Context(), "https", "/")
 			return err == nil && status == http.StatusOK
 		})

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -38,7 +38,7 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	}
 	awaitAttackStatus := func(want int) {
 		t.Helper()
-		await(t, "every node responds to an attack with "+http.StatusText(want), func() bool {
+		eventually(t, "every node responds to an attack with "+http.StatusText(want), func() bool {
 			return !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool {
 				got, _, _ := newEdgeClient(t, f.Host, e.Address, loadPool(t, f.ACMERoots)).get(t.Context(), "https", attack("q"))
 				return got != want
@@ -49,7 +49,7 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	awaitAttackStatus(http.StatusForbidden)
 
 	expectExit(fleet.ExitOK, "devfleet", "release", "1.0.1", "--bad", releaser.Crash, "--dir", f.dir)
-	await(t, "the members have the release", func() bool {
+	eventually(t, "the members have the release", func() bool {
 		return run(t, "fleetctl", env, "rollout", "start", "1.0.1", "--detach").code == fleet.ExitOK
 	})
 	expectExit(fleet.ExitRolledBack, "fleetctl", "rollout", "wait")
@@ -58,7 +58,7 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	expectExit(fleet.ExitOK, "fleetctl", "freeze", "add", "--for", "1h", "--reason", "holidays")
 	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "on", "engine", "--reason", "it does harm")
 	awaitAttackStatus(http.StatusOK)
-	await(t, "the kill switch rollout has succeeded", func() bool {
+	eventually(t, "the kill switch rollout has succeeded", func() bool {
 		return strings.Contains(lineWith(expectExit(fleet.ExitOK, "fleetctl", "rollout", "history"), "engine on"), "succeeded")
 	})
 	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "off", "engine")

@@ -154,27 +154,7 @@ func (r result) message() string {
 	return strings.Join(lines, "\n")
 }
 
-// await polls until ok returns true, and fails the test on a timeout.
-func await(t *testing.T, condition string, ok func() bool) {
-	t.Helper()
-	if !eventually(t, ok) {
-		t.Fatalf("timed out waiting for: %s", condition)
-	}
-}
-
-// eventually polls until ok returns true, and reports whether that happened before the timeout.
-func eventually(t *testing.T, ok func() bool) bool {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	tick := time.NewTicker(25 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return false
-		}
-	}
-	return true
-}
+var (
+	poller     = testenv.Poller{Timeout: waitTimeout, Interval: 25 * time.Millisecond}
+	eventually = poller.Eventually
+)

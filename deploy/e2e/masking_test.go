@@ -40,7 +40,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		}
 	}
 	for _, v := range s.clients {
-		await(t, v.edge+" applies the rules", func() bool {
+		eventually(t, v.edge+" applies the rules", func() bool {
 			status, _, err := v.get(t.Context(), "https", "/shop")
 			return err == nil && status == http.StatusForbidden
 		})
@@ -64,7 +64,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 	}
 
 	var stored []fleet.Event
-	await(t, "every request has a stored event", func() bool {
+	eventually(t, "every request has a stored event", func() bool {
 		stored, _ = client.All[fleet.Event](t.Context(), s.tenant(t), tenantPath(s.Tenant, "events"), map[string][]string{"limit": {"100"}})
 		// Events from before this test's requests can predate the integration.
 		stored = slices.DeleteFunc(stored, func(e fleet.Event) bool { return !strings.HasPrefix(e.ClientIP, clients) })
@@ -74,11 +74,11 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		return len(pending) == 0 && len(stored) > 0
 	})
 	undelivered := slices.Clone(stored)
-	await(t, "all events reached the webhook", func() bool {
+	eventually(t, "all events reached the webhook", func() bool {
 		undelivered = slices.DeleteFunc(undelivered, func(e fleet.Event) bool { return s.receiver.received(string(e.ID)) })
 		return len(undelivered) == 0
 	})
-	await(t, "the nodes exported spans", func() bool { return collector.has("/v1/traces", "malicious request") })
+	eventually(t, "the nodes exported spans", func() bool { return collector.has("/v1/traces", "malicious request") })
 	listed, err := json.Marshal(stored)
 	if err != nil {
 		t.Fatal(err)

@@ -159,7 +159,7 @@ func (m *member) initialize() {
 func (m *member) start() {
 	m.t.Helper()
 	m.launch()
-	await(m.t, "member "+m.id+" leads", func() bool {
+	eventually(m.t, "member "+m.id+" leads", func() bool {
 		if !m.running() {
 			m.t.Fatalf("member %s exited: %s", m.id, m.log)
 		}

@@ -75,7 +75,7 @@ func TestMetrics_MatchRegistry(t *testing.T) {
 			t.Logf("no process emits %v", missing)
 		}
 	}()
-	await(t, "every registered metric is emitted", func() bool {
+	eventually(t, "every registered metric is emitted", func() bool {
 		names := map[string]bool{}
 		for _, address := range f.adminAddresses() {
 			addEmitted(names, scrape(t, address))
@@ -109,7 +109,7 @@ func (f *devFleet) triggerMetrics(t *testing.T) {
 	for i, v := range f.edgeClients(t, broken) {
 		// ACME challenges are forwarded to the origin before the host has a certificate, for the customer's ACME
 		// client.
-		await(t, "the node knows the host", func() bool {
+		eventually(t, "the node knows the host", func() bool {
 			status, _, err := v.get(t.Context(), "http", "/.well-known/acme-challenge/x")
 			return err == nil && status == http.StatusBadGateway
 		})

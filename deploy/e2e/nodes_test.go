@@ -110,7 +110,7 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	c := newCluster(t)
 	original, copied := newEdge(t, "n1", c.member), newEdge(t, "n1", c.member)
 	_, stop := original.start(c.must("node", "join-token"))
-	await(t, "n1 is up", func() bool { return c.n1().Observed.State == fleet.NodeUp })
+	eventually(t, "n1 is up", func() bool { return c.n1().Observed.State == fleet.NodeUp })
 	stop()
 	original.backdateCert(c.member, 9)
 	if err := os.CopyFS(filepath.Join(copied.dir, "data"), os.DirFS(filepath.Join(original.dir, "data"))); err != nil {
@@ -118,15 +118,15 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	}
 
 	original.start("")
-	await(t, "n1 has a certificate again", func() bool {
+	eventually(t, "n1 has a certificate again", func() bool {
 		n := c.n1()
 		return n.Renewal.Generation == 1 && time.Until(n.Identity.NotAfter) > 23*time.Hour
 	})
-	await(t, "n1 is connected", func() bool { return connected(t, original.at(9180))(1) })
+	eventually(t, "n1 is connected", func() bool { return connected(t, original.at(9180))(1) })
 
 	log, stop := copied.start("")
-	await(t, "n1 is locked", func() bool { return c.n1().Lock != nil })
-	await(t, "the copy logs the lock", func() bool { return strings.Contains(log.String(), "node n1 is locked since") })
+	eventually(t, "n1 is locked", func() bool { return c.n1().Lock != nil })
+	eventually(t, "the copy logs the lock", func() bool { return strings.Contains(log.String(), "node n1 is locked since") })
 	if line := lineWith(c.must("node", "list"), "n1"); !strings.Contains(line, "locked") {
 		t.Errorf("node list output: %q", line)
 	}
@@ -139,10 +139,10 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	if !strings.Contains(c.log.String(), "locked node: identity is in use on two machines") {
 		t.Errorf("member did not log the lock: %s", c.log)
 	}
-	await(t, "the original is disconnected too", func() bool { return connected(t, original.at(9180))(0) })
+	eventually(t, "the original is disconnected too", func() bool { return connected(t, original.at(9180))(0) })
 	stop()
 	c.must("node", "unlock", "n1", "--reason", "the copy is gone")
-	await(t, "the original reconnects", func() bool { return connected(t, original.at(9180))(1) })
+	eventually(t, "the original reconnects", func() bool { return connected(t, original.at(9180))(1) })
 
 	// A copy with the current key is detected long before any renewal, because both copies report.
 	if err := os.RemoveAll(filepath.Join(copied.dir, "data")); err != nil {
@@ -152,11 +152,11 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 		t.Fatal(err)
 	}
 	copied.start("")
-	await(t, "n1 is locked again", func() bool {
+	eventually(t, "n1 is locked again", func() bool {
 		n := c.n1()
 		return n.Lock != nil && strings.Contains(n.Lock.Reason, "two machines are reporting")
 	})
-	await(t, "both are disconnected", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
+	eventually(t, "both are disconnected", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
 }
 
 // poll polls one member over HTTPS with a node's identity. connect tries the identity on NATS.
@@ -204,7 +204,7 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	}
 	good, bad := ids[f.Edges[0].ID], ids[f.Edges[1].ID]
 	goodConnected, badConnected := connected(t, f.adminAddresses()[f.Edges[0].ID]), connected(t, f.adminAddresses()[f.Edges[1].ID])
-	await(t, "both are connected", func() bool { return goodConnected(1) && badConnected(1) })
+	eventually(t, "both are connected", func() bool { return goodConnected(1) && badConnected(1) })
 	op, err := client.New(client.Options{Addrs: []string{f.Members[0].API, f.Members[1].API, f.Members[2].API}, CACert: read(t, f.CACert), Token: f.Token, Timeout: 20 * time.Second})
 	if err != nil {
 		t.Fatal(err)
@@ -212,9 +212,9 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(bad.Trust.Node), nil, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the revoked node is disconnected", func() bool { return badConnected(0) })
+	eventually(t, "the revoked node is disconnected", func() bool { return badConnected(0) })
 	survivor := f.Members[2]
-	await(t, "the survivor rejects the revoked node", func() bool { return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied) })
+	eventually(t, "the survivor rejects the revoked node", func() bool { return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied) })
 
 	// Kill two of three members and restart the third.
 	control := devfleet.Control{Dir: f.dir}
@@ -227,7 +227,7 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	bus := strings.Replace(survivor.API, ":8440", ":8442", 1)
-	await(t, "the survivor serves the other node", func() bool { return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil })
+	eventually(t, "the survivor serves the other node", func() bool { return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil })
 	if err := poll(t, bad, survivor.API); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "was revoked") {
 		t.Errorf("poll by the revoked node: got %v, want ErrDenied", err)
 	}
@@ -307,11 +307,11 @@ func TestNode_OlderBuildKeepsSupportedRules(t *testing.T) {
 		}
 	}
 	c.must("rule", "add", "--tenant", "red", "--pattern", "first", "--type", "custom")
-	await(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
+	eventually(t, "both nodes run a rule that both support", status("red", "live on 2/2 nodes"))
 	c.must("rule", "add", "--tenant", "red", "--kind", "vpatch", "--pattern", "second")
-	await(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
+	eventually(t, "only the new node runs an unsupported rule", status("red", "live on 1/2 nodes"))
 	const reason = "the bundle has settings that node release dev does not support: upgrade the node to release dev or later"
-	await(t, "the status explains why the old node is behind", status("red", reason))
+	eventually(t, "the status explains why the old node is behind", status("red", reason))
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
 		t.Errorf("node show output: %s", r.stdout)
 	}
@@ -319,5 +319,5 @@ func TestNode_OlderBuildKeepsSupportedRules(t *testing.T) {
 		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")
-	await(t, "other tenants' changes reach the old node", status("blue", "live on 2/2 nodes"))
+	eventually(t, "other tenants' changes reach the old node", status("blue", "live on 2/2 nodes"))
 }

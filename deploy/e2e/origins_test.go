@@ -192,19 +192,19 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	for _, v := range vs {
 		v.expect(t, http.StatusBadGateway, "/")
 	}
-	await(t, "the nodes report the missing client certificate", func() bool {
+	eventually(t, "the nodes report the missing client certificate", func() bool {
 		out := f.ejections(t, host, origins[0].url())
 		return len(out) == len(vs) && !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool { return !strings.Contains(out[e.ID], "client_cert") })
 	})
 
 	setClientCert(first, "first")
 	flow := startRequestFlow(t, vs)
-	await(t, "the nodes present the first certificate", func() bool { return flow.saw(vs, "first") })
+	eventually(t, "the nodes present the first certificate", func() bool { return flow.saw(vs, "first") })
 	flow.stop()
 	flow = startRequestFlow(t, vs)
-	await(t, "requests flow", func() bool { return flow.saw(vs, "first") })
+	eventually(t, "requests flow", func() bool { return flow.saw(vs, "first") })
 	setClientCert(second, "second")
-	await(t, "the nodes present the second certificate", func() bool { return flow.saw(vs, "second") })
+	eventually(t, "the nodes present the second certificate", func() bool { return flow.saw(vs, "second") })
 	flow.stop()
 	if len(flow.failed) > 0 {
 		t.Errorf("%d requests failed, first: %s; responses: %v", len(flow.failed), flow.failed[0], flow.seen)
@@ -215,7 +215,7 @@ func TestOrigins_MutualTLS(t *testing.T) {
 
 	f.must(t, "host", "set", host, "--health-path", "/healthz", "--health-interval", "1s")
 	origins[0].stop()
-	await(t, "every node has ejected the origin", func() bool { return len(f.ejections(t, host, origins[0].url())) == len(vs) })
+	eventually(t, "every node has ejected the origin", func() bool { return len(f.ejections(t, host, origins[0].url())) == len(vs) })
 	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()), "ejected on 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "ejected") {
 		t.Errorf("origin health output:\n%s", text)
 	}
@@ -225,5 +225,5 @@ func TestOrigins_MutualTLS(t *testing.T) {
 		}
 	}
 	origins[0].start()
-	await(t, "the origin is back", func() bool { return len(f.ejections(t, host, origins[0].url())) == 0 })
+	eventually(t, "the origin is back", func() bool { return len(f.ejections(t, host, origins[0].url())) == 0 })
 }

@@ -168,8 +168,8 @@ func (p patchCluster) awaitRollout(state fleet.NodeRolloutState) fleet.NodeRollo
 		}
 		return r.State == state
 	}
-	if !eventually(p.t, reached) { // an emergency canary alone takes a minute, so allow a second timeout
-		await(p.t, "the rollout is "+string(state), reached)
+	if !poller.Poll(reached) { // an emergency canary alone takes a minute, so allow a second timeout
+		eventually(p.t, "the rollout is "+string(state), reached)
 	}
 	return r
 }
@@ -207,7 +207,7 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 	for _, id := range []string{"n1", "n2"} {
 		p.machines = append(p.machines, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))
 	}
-	await(t, "the nodes report their operating system", func() bool {
+	eventually(t, "the nodes report their operating system", func() bool {
 		all, err := client.All[fleet.Node](t.Context(), p.client(), "/v1/nodes", nil)
 		ready := 0
 		for _, n := range all {

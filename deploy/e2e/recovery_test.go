@@ -93,7 +93,7 @@ func (d *loadedFleet) env() []string {
 func (d *loadedFleet) ctl(args ...string) string {
 	d.t.Helper()
 	var last result
-	await(d.t, "fleetctl "+strings.Join(args, " "), func() bool {
+	eventually(d.t, "fleetctl "+strings.Join(args, " "), func() bool {
 		last = run(d.t, "fleetctl", d.env(), args...)
 		return last.code == 0
 	})
@@ -142,12 +142,12 @@ func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	word := marker("forbidden")
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the disaster"}
 	tenant := d.tenant(d.t)
-	await(d.t, "a rule is added", func() bool {
+	eventually(d.t, "a rule is added", func() bool {
 		_, err := client.Post[fleet.Rule](d.t.Context(), tenant, tenantPath(d.Tenant, "rules"), apiv1.RuleCreate{Spec: spec})
 		return err == nil
 	})
 	var last apiv1.RulesetStatus
-	await(d.t, "the rule is live on every node", func() bool {
+	eventually(d.t, "the rule is live on every node", func() bool {
 		var err error
 		last, err = client.Get[apiv1.RulesetStatus](d.t.Context(), tenant, tenantPath(d.Tenant, "ruleset/status"), nil)
 		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) && last.Live == last.Nodes && len(last.Waiting) == 0
@@ -157,7 +157,7 @@ func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	}
 	d.page = marker("attack")
 	d.clients[0].expect(d.t, http.StatusForbidden, attack(d.page))
-	await(d.t, "the event arrives", func() bool { _, ok := eventOf(d.t, tenant, d.Tenant, d.page); return ok })
+	eventually(d.t, "the event arrives", func() bool { _, ok := eventOf(d.t, tenant, d.Tenant, d.page); return ok })
 	return last.Version.Incarnation
 }
 
@@ -208,7 +208,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	restored := d.checkPropagation(1)
 	d.join("m2")
 	d.join("m3")
-	await(t, "three members vote", func() bool {
+	eventually(t, "three members vote", func() bool {
 		s, voters := d.status(), 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -222,7 +222,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	d.clients[0].expect(t, http.StatusForbidden, attack(marker("later")))
 	for _, m := range d.Members[1:] {
 		memberClient := d.client(t, d.TenantToken, m.API)
-		await(t, m.ID+" has fetched the event from before it joined", func() bool { _, ok := eventOf(t, memberClient, d.Tenant, d.page); return ok })
+		eventually(t, m.ID+" has fetched the event from before it joined", func() bool { _, ok := eventOf(t, memberClient, d.Tenant, d.page); return ok })
 	}
 
 	// Lose two of three members permanently.
@@ -244,7 +244,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 
 	// A restore into the running cluster discards later changes.
 	d.ctl("cluster", "snapshot", "restore", file, "--recovery-key", d.recovery, "--yes")
-	await(t, "the rules are those of the snapshot", func() bool {
+	eventually(t, "the rules are those of the snapshot", func() bool {
 		rules, err := client.All[fleet.Rule](t.Context(), d.tenant(t), tenantPath(d.Tenant, "rules"), nil)
 		for _, r := range rules {
 			if r.Spec.Comment == "after the disaster" {

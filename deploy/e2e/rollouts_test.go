@@ -9,7 +9,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -51,7 +51,7 @@ func (d *loadedFleet) awaitRollout(condition string, ok func(fleet.NodeRollout) 
 		}
 	}()
 	op := d.operator(d.t)
-	await(d.t, "the rollout "+condition, func() bool {
+	eventually(d.t, "the rollout "+condition, func() bool {
 		all, err := client.Get[apiv1.Page[fleet.NodeRollout]](d.t.Context(), op, "/v1/rollouts", nil)
 		if err != nil || len(all.Items) == 0 {
 			return false
@@ -173,7 +173,7 @@ func (d *loadedFleet) testStuckRollback() {
 	d.awaitRollout("is stuck", func(r fleet.NodeRollout) bool { return r.State == fleet.NodeRolloutStuck })
 	d.rollout(fleet.ExitOK, "lost", "nodes")
 	d.do("start", canary)
-	await(d.t, "the node is back", func() bool {
+	eventually(d.t, "the node is back", func() bool {
 		n, err := client.Get[fleet.Node](d.t.Context(), d.operator(d.t), "/v1/nodes/"+canary, nil)
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
@@ -200,9 +200,9 @@ func (d *loadedFleet) testHybridUpgrade() {
 	listContains := func(word string) func() bool {
 		return func() bool { return strings.Contains(owner("node", "list", "-o", "json"), word) }
 	}
-	await(d.t, "the owner sees an available update", listContains(string(fleet.UpdateAvailable)))
+	eventually(d.t, "the owner sees an available update", listContains(string(fleet.UpdateAvailable)))
 	d.rollout(fleet.ExitDenied, "", "start", "1.0.2", "--group", "theirs")
 	owner("node", "upgrade", "b1", "--to", "1.0.2", "--allow-outage")
-	await(d.t, "the node is up to date", listContains(string(fleet.UpToDate)))
+	eventually(d.t, "the node is up to date", listContains(string(fleet.UpToDate)))
 	stop()
 }

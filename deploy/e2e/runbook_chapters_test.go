@@ -65,7 +65,7 @@ func (l *runbookEnv) member(id string) *member {
 // awaitVoters waits until the cluster has a leader and n voters.
 func (l *runbookEnv) awaitVoters(n int) {
 	l.t.Helper()
-	await(l.t, "the members vote", func() bool {
+	eventually(l.t, "the members vote", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
@@ -79,7 +79,7 @@ func (l *runbookEnv) awaitVoters(n int) {
 
 func awaitLeader(t *testing.T, m *member) {
 	t.Helper()
-	await(t, m.id+" leads", func() bool {
+	eventually(t, m.id+" leads", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](t.Context(), m.client(), "/v1/cluster", nil)
 		return err == nil && string(s.Leader) == m.id
 	})
@@ -134,7 +134,7 @@ func (l *runbookEnv) edgeNodes() {
 	r.edge, r.token = l.edge, r.mustRun("fleetctl node join-token --group default --region eu-1")
 	r.mustRun("edgesupervisor run --config /etc/edgefleet/edge.yaml")
 	l.t.Cleanup(l.edge.stop)
-	await(l.t, "n1 is up", func() bool {
+	eventually(l.t, "n1 is up", func() bool {
 		n, err := client.Get[fleet.Node](l.t.Context(), l.m1.client(), "/v1/nodes/n1", nil)
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
@@ -153,7 +153,7 @@ func (l *runbookEnv) edgeNodes() {
 	_, err = c.enroll(l.m1.must("node", "join-token"), "n3", time.Now())
 	c.noError(err)
 	r.mustRun(`fleetctl node revoke NODE --yes --reason "stolen from rack 3"`, "NODE", "n3")
-	await(l.t, "the group has a new key epoch", func() bool {
+	eventually(l.t, "the group has a new key epoch", func() bool {
 		return strings.Contains(l.m1.fleetctl("group", "keys", "default").stdout, "evicted (node n3)")
 	})
 	r.mustRun("fleetctl group keys GROUP", "GROUP", "default")
@@ -194,7 +194,7 @@ func (l *runbookEnv) hostsAndRules() {
 	l.caOutage()
 	l.manualCertificates()
 	r = l.chapterOn("A rule does not reach a node", l.m1, l.m1.env())
-	await(l.t, "the rules are live", func() bool {
+	eventually(l.t, "the rules are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme").code == fleet.ExitOK
 	})
 	r.expectContains(r.mustRun("fleetctl ruleset status --tenant TENANT", "TENANT", "acme"), "live on 1/1 nodes")
@@ -245,7 +245,7 @@ func (l *runbookEnv) ipLists() {
 	r.expectContains(r.mustRun("fleetctl iplist history --tenant TENANT 203.0.113.7", vars...), "a mistake")
 	r.mustRun("fleetctl iplist delete --tenant TENANT 203.0.113.7", vars...)
 	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the allow list")
-	await(l.t, "the lists are live", func() bool {
+	eventually(l.t, "the lists are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme", "--kind", "lists").code == fleet.ExitOK
 	})
 	r.expectContains(r.mustRun("fleetctl ruleset status --tenant TENANT --kind lists", vars...), "live on 1/1 nodes")
@@ -273,7 +273,7 @@ func (l *runbookEnv) webhook() {
 	r.mustRun("fleetctl integration enable --tenant TENANT NAME", vars...)
 	r.expectContains(r.mustRun("fleetctl integration deliveries --tenant TENANT NAME", vars...), "DELIVERY")
 	r.mustRun("fleetctl integration replay --tenant TENANT NAME --since 7d", vars...)
-	await(l.t, "the replay has finished", func() bool {
+	eventually(l.t, "the replay has finished", func() bool {
 		return strings.Contains(l.m1.fleetctl("integration", "show", "--tenant", "acme", "siem").stdout, "done, 0 events")
 	})
 }
@@ -328,7 +328,7 @@ func (l *runbookEnv) unreachableOrigin() {
 		l.t.Fatal(err)
 	}
 	vars := []string{"TENANT", "acme", "HOST", "www.acme.example"}
-	await(l.t, "the node has reported", func() bool {
+	eventually(l.t, "the node has reported", func() bool {
 		return strings.Contains(l.m1.fleetctl("origin", "health", "--tenant", "acme", "www.acme.example").stdout, " up ")
 	})
 	r.expectContains(r.mustRun("fleetctl origin health --tenant TENANT HOST", vars...), closedOrigin)
@@ -464,19 +464,19 @@ func (l *runbookEnv) consul() {
 		m1.start()
 		write(t, m2.kek, string(read(t, m1.kek)))
 		r := l.chapterOn(chapter, m2, nil)
-		await(t, "m1 is registered", func() bool { return s.Health("edgefleet-controlplane")["m1"] == "passing" })
+		eventually(t, "m1 is registered", func() bool { return s.Health("edgefleet-controlplane")["m1"] == "passing" })
 		r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --token efm1.…", "efm1.…", m1.must("cluster", "join-token"))
 		m1.must("tenant", "add", "acme")
 		r.member, r.env = m1, append(m1.env(), "FLEETCTL_TENANT=acme")
 		r.mustRun("fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'")
-		await(t, "the instance is seen", func() bool {
+		eventually(t, "the instance is seen", func() bool {
 			return strings.Contains(m1.fleetctl("host", "show", "--tenant", "acme", "shop.example.com").stdout, "198.51.100.9")
 		})
 		r.expectContains(r.mustRun("fleetctl host show shop.example.com"), "198.51.100.9")
 		c := cluster{member: m1}
 		_, err := c.enroll(m1.must("node", "join-token", "--region", "eu-1"), "n1", time.Now())
 		c.noError(err)
-		await(t, "the node is registered", func() bool { _, ok := s.Health("edgefleet-edge")["n1"]; return ok })
+		eventually(t, "the node is registered", func() bool { _, ok := s.Health("edgefleet-edge")["n1"]; return ok })
 		r.expectContains(r.mustRun("dig @127.0.0.1 -p 8600 leader.edgefleet-controlplane.service.consul", "127.0.0.1", ip), m1.ip)
 		r.mustRun("dig @127.0.0.1 -p 8600 region-eu-1.edgefleet-edge.service.consul", "127.0.0.1", ip)
 		r.expectContains(r.tryRun("fleetctl cluster check").stdout, "consul")

@@ -21,7 +21,7 @@ func (l *runbookEnv) members() {
 	l.awaitVoters(4)
 	r.mustRun("fleetctl cluster transfer-leader")
 	r.mustRun("fleetctl cluster transfer-leader --to m2")
-	await(l.t, "m2 leads", func() bool {
+	eventually(l.t, "m2 leads", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		return err == nil && s.Leader == "m2"
 	})
@@ -43,7 +43,7 @@ func (l *runbookEnv) members() {
 	l.awaitVoters(4)
 
 	r.mustRun(`fleetctl cluster remove m4 --reason "back to three" --yes`)
-	await(l.t, "m4 exits", func() bool { return !m4.running() })
+	eventually(l.t, "m4 exits", func() bool { return !m4.running() })
 	if err := m4.cmd.Wait(); err == nil || !strings.Contains(m4.log.String(), "join it again with a new token") {
 		l.t.Errorf("m4 exited with %v: %s", err, m4.log)
 	}

@@ -15,7 +15,7 @@ func (l *runbookEnv) backupAndCorruption() {
 	r.mustRun("fleetctl cluster snapshot save edgefleet.snapshot")
 	r.expectContains(r.mustRun("fleetctl cluster snapshot inspect edgefleet.snapshot"), "state hash")
 
-	await(l.t, "a backup exists", func() bool { return l.m1.fleetctl("cluster", "backups").code == fleet.ExitOK })
+	eventually(l.t, "a backup exists", func() bool { return l.m1.fleetctl("cluster", "backups").code == fleet.ExitOK })
 	r.mustRun("fleetctl cluster backups")
 	r.expectContains(r.mustRun("fleetctl drill run restore"), "passed", "state hash")
 	r.expectContains(r.tryRun("fleetctl cluster check").stdout, "backup")
@@ -25,7 +25,7 @@ func (l *runbookEnv) backupAndCorruption() {
 	r.expectContains(r.mustRun("curl -s http://127.0.0.1:8444/readyz", "127.0.0.1", l.m2.ip), "ready")
 	r.mustRun("df -h /var/lib/edgefleet/controlplane")
 	r.mustRun("systemctl restart edgefleet-controlplane")
-	await(l.t, "m2 is ready", func() bool { status, _ := l.m2.ready(); return status == http.StatusOK })
+	eventually(l.t, "m2 is ready", func() bool { status, _ := l.m2.ready(); return status == http.StatusOK })
 
 	const chapter = "Corrupt Raft log or snapshot"
 	l.m2.stop()
@@ -63,7 +63,7 @@ func (l *runbookEnv) restore() {
 	l.m1.must("tenant", "add", "mistake")
 	r := l.chapterOn("Configure backups", l.m1, l.m1.env())
 	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
-	await(l.t, "the tenant is gone", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
+	eventually(l.t, "the tenant is gone", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
 }
 
 func (l *runbookEnv) lostQuorum() {
@@ -108,7 +108,7 @@ func (l *runbookEnv) allMembersLost() {
 	r := l.chapterOn("Configure backups", l.m1, nil)
 	r.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
 	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
-	await(l.t, "m1 leads", func() bool {
+	eventually(l.t, "m1 leads", func() bool {
 		r.env = l.m1.env()
 		return strings.Contains(r.shell("fleetctl cluster status").stdout, "leader")
 	})

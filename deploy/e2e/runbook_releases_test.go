@@ -31,7 +31,7 @@ func (l *runbookEnv) releases() {
 	r.expectContains(r.mustRun("fleetctl release key show releases.json"), "1.4.2", "0 of 2 signatures")
 	l.sign(r, "anna", "carla")
 	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"), "published: 1.4.2")
-	await(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
+	eventually(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
 	r.expectContains(r.mustRun("fleetctl release list"), "1.4.2", "linux/amd64")
 	l.rollouts()
 	r.expectContains(r.mustRun("fleetctl release export releases.tar"), "with releases 1.4.2")
@@ -107,18 +107,18 @@ func (l *runbookEnv) managedRules() {
 	r.expectContains(r.mustRun("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "loaded managed rules 1.4.0")
 	r.mustRun("fleetctl ruleset publish ruleset.json")
 	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 started")
-	await(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
+	eventually(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
 	r.expectContains(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
 	r.expectContains(r.mustRun("fleetctl ruleset compare 1.4.0 ruleset.json"), "no differences")
 	r.expectContains(r.mustRun("fleetctl ruleset list"), "1.4.0", "default")
 	r.mustRun("fleetctl host set --tenant TENANT HOST --threshold 10", "TENANT", "acme", "HOST", "www.acme.example")
-	await(l.t, "the node runs the release, and has the host's threshold", func() bool {
+	eventually(l.t, "the node runs the release, and has the host's threshold", func() bool {
 		out := r.shell(strings.NewReplacer(node...).Replace(explain)).stdout
 		return strings.Contains(out, "1.4.0, paranoia level 1") && strings.Contains(out, "5, threshold 10")
 	})
 	r.expectContains(r.mustRun(explain, node...), "rule 945900", "Magic word", "passed")
 	r.mustRun("fleetctl ruleset withdraw VERSION --reason 'blocks uploads' --yes", "VERSION", "1.4.0")
-	await(l.t, "the node has rolled back", func() bool {
+	eventually(l.t, "the node has rolled back", func() bool {
 		return strings.Contains(r.shell(strings.NewReplacer(node...).Replace(explain)).stdout, "built-in, paranoia level 1")
 	})
 	r.expectContains(r.mustRun("fleetctl group show GROUP", "GROUP", "default"), "built-in")

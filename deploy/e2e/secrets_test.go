@@ -365,14 +365,14 @@ func (s *secrets) sendCustomerSecrets() {
 		s.addValue(classCustomer, fmt.Sprintf("token %d", i), []byte(token))
 		v.expect(s.t, http.StatusForbidden, attack(page)+"&password="+password+"&next="+url.QueryEscape("/?token="+token))
 	}
-	await(s.t, "their events are stored", func() bool { _, ok := eventOf(s.t, s.tenant(s.t), s.Tenant, page); return ok })
+	eventually(s.t, "their events are stored", func() bool { _, ok := eventOf(s.t, s.tenant(s.t), s.Tenant, page); return ok })
 }
 
 // rekey starts a new epoch and waits until the certificates have been renewed with new keys.
 func (s *secrets) rekey() {
 	s.t.Helper()
 	s.ctl("group", "rekey", string(fleet.DefaultGroup), "--yes", "--reason", "a node may have been copied")
-	await(s.t, "every ordered certificate has a new key", func() bool {
+	eventually(s.t, "every ordered certificate has a new key", func() bool {
 		c, err := client.Get[apiv1.CertificateView](s.t.Context(), s.tenant(s.t), tenantPath(s.Tenant, "hosts/"+string(s.Host)+"/certificate"), nil)
 		return err == nil && c.Generation > 1 && c.Verified
 	})
@@ -382,7 +382,7 @@ func (s *secrets) rekey() {
 func (s *secrets) transferZone() {
 	s.t.Helper()
 	dialer := dns.Client{Net: "tcp", TsigSecret: map[string]string{"secondary.": s.tsig}, Dialer: dialerFrom(s.secondary)}
-	await(s.t, "the zone is transferred to the secondary", func() bool {
+	eventually(s.t, "the zone is transferred to the secondary", func() bool {
 		conn, err := dialer.Dial(s.DNS)
 		if err != nil {
 			return false

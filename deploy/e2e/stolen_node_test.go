@@ -35,7 +35,7 @@ func (a *hostScenario) testStolenNode(t *testing.T) {
 	old := map[fleet.HostName]*x509.Certificate{}
 	for _, h := range hosts {
 		old[h] = a.leaf(t, others[0], h)
-		await(t, "n3 serves "+string(h), func() bool {
+		eventually(t, "n3 serves "+string(h), func() bool {
 			conn, err := a.dial(t, stolen, h, nil)
 			if err == nil {
 				_ = conn.Close()
@@ -53,7 +53,7 @@ func (a *hostScenario) testStolenNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.must("node", "revoke", "n3", "--yes", "--reason", "stolen from rack 3")
-	await(t, "the group has a new key epoch", func() bool {
+	eventually(t, "the group has a new key epoch", func() bool {
 		return strings.Contains(a.fleetctl("group", "keys", "default").stdout, "evicted (node n3)")
 	})
 	a.must("group", "rekey", "default", "--yes", "--reason", "node n3 was stolen")
@@ -62,7 +62,7 @@ func (a *hostScenario) testStolenNode(t *testing.T) {
 	fresh := map[fleet.HostName]*x509.Certificate{}
 	for _, h := range hosts {
 		for _, e := range others {
-			await(t, e.id+" serves a new certificate of "+string(h), func() bool {
+			eventually(t, e.id+" serves a new certificate of "+string(h), func() bool {
 				fresh[h] = a.leaf(t, e, h)
 				return !sameSerialOrKey(fresh[h], old[h])
 			})
@@ -70,12 +70,12 @@ func (a *hostScenario) testStolenNode(t *testing.T) {
 		if status, _ := a.pebbleStatus(t, fresh[h]); status != "Valid" {
 			t.Errorf("the new certificate of %s is %s", h, status)
 		}
-		await(t, "the old certificate of "+string(h)+" is revoked", func() bool {
+		eventually(t, "the old certificate of "+string(h)+" is revoked", func() bool {
 			status, reason := a.pebbleStatus(t, old[h])
 			return status == "Revoked" && reason == keyCompromise
 		})
 	}
-	await(t, "no certificate has an old key", func() bool {
+	eventually(t, "no certificate has an old key", func() bool {
 		return slices.Equal(strings.Fields(lineWith(a.fleetctl("group", "keys", "default").stdout, "old key")), []string{"certificates", "with", "an", "old", "key", "0"})
 	})
 	a.checkCutOff(t, stolen, old)
@@ -100,7 +100,7 @@ func (a *hostScenario) logHostsOnFailure(t *testing.T, hosts []fleet.HostName) {
 func (a *hostScenario) checkCutOff(t *testing.T, stolen *runningEdge, old map[fleet.HostName]*x509.Certificate) {
 	t.Helper()
 	for h, previous := range old {
-		await(t, "the stolen machine runs", func() bool {
+		eventually(t, "the stolen machine runs", func() bool {
 			conn, err := a.dial(t, stolen, h, nil)
 			if err == nil {
 				_ = conn.Close()

@@ -75,7 +75,7 @@ func (u *upgradeCluster) client(addrs ...string) *client.Client {
 
 func (u *upgradeCluster) await(condition string, ok func() bool) {
 	u.t.Helper()
-	await(u.t, condition, func() bool {
+	eventually(u.t, condition, func() bool {
 		for _, m := range u.members {
 			if m.cmd != nil && m.cmd.ProcessState == nil && !m.running() {
 				u.t.Fatalf("member %s exited: %s", m.id, m.log)

@@ -28,6 +28,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
@@ -347,21 +348,7 @@ func endpoint(t testing.TB, scheme string, a net.Addr) fleet.Endpoint {
 	return fleet.Endpoint{Scheme: scheme, Host: ap.Addr().String(), Port: ap.Port()}
 }
 
-// eventually waits for a condition.
-func eventually(t testing.TB, condition string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(10 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("timed out waiting until %s", condition)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: 10 * time.Second, Interval: 2 * time.Millisecond}.Eventually
 
 // bothProtocols runs f with an HTTP/1.1 client and an HTTP/2 client.
 func bothProtocols(t *testing.T, e *edge, f func(t *testing.T, c *http.Client)) {

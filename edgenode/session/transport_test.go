@@ -25,6 +25,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -425,7 +426,7 @@ func TestHTTPS_FallbackForReports(t *testing.T) {
 	w := newFixture(t)
 	a := &fakeAPI{manifests: []byte("{}")}
 	w.start(func(o *session.Options) { o.PollInterval = time.Hour }, fleet.Endpoints{Member: "m1", API: w.serve(w.apiCA, a), NATS: "127.0.0.1:1"})
-	eventually(t, func() bool {
+	eventually(t, "the API is polled", func() bool {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		return a.polls >= 3
@@ -441,7 +442,7 @@ func TestHTTPS_RejectsUnknownCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.start(nil, fleet.Endpoints{API: w.serve(foreign, impostor)}, fleet.Endpoints{API: w.serve(w.apiCA, genuine)})
-	eventually(t, func() bool {
+	eventually(t, "the genuine member is polled", func() bool {
 		genuine.mu.Lock()
 		defer genuine.mu.Unlock()
 		return genuine.polls >= 2
@@ -473,19 +474,7 @@ func TestFetch_RejectsInvalidBlob(t *testing.T) {
 	mu.Lock()
 	size, body = "1", []byte("y")
 	mu.Unlock()
-	eventually(t, func() bool { return errors.Is(w.store.next(t).err, fleet.ErrCorrupt) })
+	eventually(t, "the blob is rejected as corrupt", func() bool { return errors.Is(w.store.next(t).err, fleet.ErrCorrupt) })
 }
 
-func eventually(t *testing.T, ok func() bool) {
-	t.Helper()
-	deadline := time.After(30 * time.Second)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-deadline:
-			t.Fatal("timed out")
-		case <-tick.C:
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: 30 * time.Second, Interval: 10 * time.Millisecond}.Eventually

@@ -19,6 +19,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -124,20 +125,7 @@ func run(t *testing.T, s *spool.Spool, p spool.Publisher) (stop func()) {
 	return stop
 }
 
-func eventually(t *testing.T, desc string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(20 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-deadline.C:
-			t.Fatalf("timed out waiting for: %s", desc)
-		case <-tick.C:
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: 20 * time.Second, Interval: 2 * time.Millisecond}.Eventually
 
 // account checks that all ledgers balance and returns the ledger of tenant.
 func account(t *testing.T, s *spool.Spool, tenant fleet.TenantID) spool.Ledger {

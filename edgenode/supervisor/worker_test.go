@@ -157,19 +157,7 @@ func (h *testNode) pid() int {
 	return pid
 }
 
-func eventually(t *testing.T, desc string, ok func() bool) {
-	t.Helper()
-	deadline := time.After(30 * time.Second)
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-deadline:
-			t.Fatalf("timed out waiting for: %s", desc)
-		case <-tick.C:
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: 30 * time.Second, Interval: 20 * time.Millisecond}.Eventually
 
 func alive(pid int) bool { return syscall.Kill(pid, 0) == nil }
 

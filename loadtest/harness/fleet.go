@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
 
 // Fleet is a fleet of real processes together with its external services: the CA, customer DNS and an origin.
@@ -207,20 +207,20 @@ func (f *Fleet) SetRecords(c Customer) error {
 }
 
 // OpenSite creates an HTTPS site and waits until every node serves it. rate is the requests per second that clients
-// will send to each node. The fleet's origin must be visitors.Origin.
-func (f *Fleet) OpenSite(ctx context.Context, rate int) (visitors.Site, error) {
+// will send to each node. The fleet's origin must be loadgen.Origin.
+func (f *Fleet) OpenSite(ctx context.Context, rate int) (loadgen.Site, error) {
 	return f.OpenSiteAs(ctx, "www.site.example", rate)
 }
 
 // OpenSiteAs is like OpenSite for a given hostname under site.example.
-func (f *Fleet) OpenSiteAs(ctx context.Context, host fleet.HostName, rate int) (visitors.Site, error) {
+func (f *Fleet) OpenSiteAs(ctx context.Context, host fleet.HostName, rate int) (loadgen.Site, error) {
 	return f.OpenSiteFor(ctx, Customer{Host: host, Tenant: "site"}, rate)
 }
 
 // OpenSiteFor is like OpenSite for a given customer.
-func (f *Fleet) OpenSiteFor(ctx context.Context, c Customer, rate int) (visitors.Site, error) {
+func (f *Fleet) OpenSiteFor(ctx context.Context, c Customer, rate int) (loadgen.Site, error) {
 	cs := []Customer{c}
-	site := visitors.Site{Host: string(cs[0].Host), Roots: f.CA.Roots, Rate: rate}
+	site := loadgen.Site{Host: string(cs[0].Host), Roots: f.CA.Roots, Rate: rate}
 	for _, n := range f.Nodes {
 		site.Nodes = append(site.Nodes, n.HTTPS())
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 

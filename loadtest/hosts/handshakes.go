@@ -308,13 +308,13 @@ func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*harness.Pro
 		return nil, fmt.Errorf("create handshake sample file: %w", err)
 	}
 	defer func() { _ = out.Close() }() // the child has its own copy
-	return r.env.Start(harness.Command{Name: f.prefix + "-visitors", Path: self, Stdout: out, Args: []string{
-		"visitors", "--to", strings.Join(append(addresses, f.bare.address), ","), "--prefix", f.prefix, "--hosts", strconv.Itoa(f.n), "--until", until.Format(time.RFC3339Nano),
+	return r.env.Start(harness.Command{Name: f.prefix + "-handshakes", Path: self, Stdout: out, Args: []string{
+		"handshakes", "--to", strings.Join(append(addresses, f.bare.address), ","), "--prefix", f.prefix, "--hosts", strconv.Itoa(f.n), "--until", until.Format(time.RFC3339Nano),
 	}})
 }
 
 func (r *run) samplesFile(f *renewalFleet) string {
-	return filepath.Join(r.env.Dir, f.prefix+"-visitors.json")
+	return filepath.Join(r.env.Dir, f.prefix+"-handshakes.json")
 }
 
 // handshakeTimes holds the sorted handshake latencies of all nodes and of the bare server.

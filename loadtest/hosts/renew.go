@@ -73,11 +73,11 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 	if f.bare, err = r.startBare(ctx); err != nil {
 		return nil, err
 	}
-	visitors, err := r.startHandshakeLoad(f, f.due.Add(measured))
+	handshakeLoad, err := r.startHandshakeLoad(f, f.due.Add(measured))
 	if err != nil {
 		return nil, err
 	}
-	prioritized := []int{f.bare.pid, visitors.PID()}
+	prioritized := []int{f.bare.pid, handshakeLoad.PID()}
 	for _, n := range f.Nodes {
 		worker, err := n.WorkerPID()
 		if err != nil {
@@ -106,7 +106,7 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 		return nil, err
 	}
 	f.selections, f.slowSelections = f.selections-all, f.slowSelections-slow
-	if f.quiet, f.busy, err = r.collectHandshakes(ctx, f, visitors, f.due.Add(-measured)); err != nil {
+	if f.quiet, f.busy, err = r.collectHandshakes(ctx, f, handshakeLoad, f.due.Add(-measured)); err != nil {
 		return nil, err
 	}
 	return f, errors.Join(waitProfiles(), restorePriority())

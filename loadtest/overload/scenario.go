@@ -13,8 +13,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
 // Name is the scenario's name.
@@ -49,14 +49,14 @@ var (
 type testbed struct {
 	*harness.Fleet
 	env  *harness.Env
-	a, b visitors.Site
+	a, b loadgen.Site
 }
 
 // withTestbed starts a testbed, calls run and stops the testbed.
 func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*testbed) error) (err error) {
 	e.Logf("starting %s", name)
 	t := &testbed{env: e}
-	if t.Fleet, err = e.StartFleet(ctx, name, harness.FleetOptions{Members: 1, Nodes: 1, Origin: visitors.Origin()}); err != nil {
+	if t.Fleet, err = e.StartFleet(ctx, name, harness.FleetOptions{Members: 1, Nodes: 1, Origin: loadgen.Origin()}); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.Close(ctx)) }()
@@ -70,7 +70,7 @@ func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*tes
 }
 
 // load sends one period of traffic and returns it with the worker's peak memory since its start, in MB.
-func (t *testbed) load(ctx context.Context, name string, site visitors.Site, connections int) (*traffic, float64, error) {
+func (t *testbed) load(ctx context.Context, name string, site loadgen.Site, connections int) (*traffic, float64, error) {
 	period := harness.Pick(t.env, 12*time.Second, 4*time.Second, time.Second)
 	t.env.Logf("%s: %d heavy connections for %s", name, connections, period)
 	wait := t.env.TakeProfiles(ctx, name, period, nil, t.Nodes)

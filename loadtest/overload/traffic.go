@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/loadtest/harness"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
 
 const (
@@ -111,7 +111,7 @@ func (t *tally) String() string {
 }
 
 // clientFrom returns an HTTP/1.1 client that connects to the site's node from the address 127.254.network.1.
-func clientFrom(site visitors.Site, network int) *http.Client {
+func clientFrom(site loadgen.Site, network int) *http.Client {
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 254, byte(network), 1)}}
 	return &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
 		TLSClientConfig:     &tls.Config{RootCAs: site.Roots, MinVersion: tls.VersionTLS12},
@@ -130,7 +130,7 @@ type traffic struct {
 }
 
 // sendTraffic runs the heavy connections against a, and the light clients against a and b, for one period.
-func sendTraffic(ctx context.Context, a, b visitors.Site, connections int, period time.Duration) *traffic {
+func sendTraffic(ctx context.Context, a, b loadgen.Site, connections int, period time.Duration) *traffic {
 	var wg sync.WaitGroup
 	t, start, body := &traffic{}, time.Now(), orders()
 	for i := range connections {
@@ -143,7 +143,7 @@ func sendTraffic(ctx context.Context, a, b visitors.Site, connections int, perio
 		})
 	}
 	for i, light := range []struct {
-		site     visitors.Site
+		site     loadgen.Site
 		path     string
 		interval time.Duration
 		tally    *tally

@@ -12,8 +12,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
 // changes tests bad rules, configurations, kill switches and managed rules.
@@ -22,7 +22,7 @@ type changes struct {
 	rep   *report.Report
 	fleet *harness.Fleet
 	// others is the traffic of an unrelated tenant.
-	others *visitors.Generator
+	others *loadgen.Generator
 }
 
 // change is one kind of bad change, with the ways in which it is attempted.
@@ -75,8 +75,8 @@ func (c *changes) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		site.Only, site.RandomSource = []string{visitors.KeepAlive, visitors.Close, visitors.HTTP2}, true
-		defer visitors.Start(ctx, site).Stop()
+		site.Only, site.RandomSource = []string{loadgen.KeepAlive, loadgen.Close, loadgen.HTTP2}, true
+		defer loadgen.Start(ctx, site).Stop()
 	}
 	all, err := c.corpus()
 	if err != nil {

@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
 // Name is the scenario's name.
@@ -43,7 +43,7 @@ var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {
 
 // Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: visitors.Origin(), Seed: seed})
+	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(), Seed: seed})
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := f.Releases.SetPolicy(ctx, policy); err != nil {
 		return err
 	}
-	traffic := visitors.Start(ctx, site)
+	traffic := loadgen.Start(ctx, site)
 	defer traffic.Stop()
 	if err := releases(ctx, e, rep, f, traffic); err != nil {
 		return err
@@ -64,7 +64,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 }
 
 // releases rolls out a release that passes the gates, followed by each bad release.
-func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harness.Fleet, traffic *visitors.Generator) error {
+func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harness.Fleet, traffic *loadgen.Generator) error {
 	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Detectable...), e.Wants) {
 		return nil // no selected part needs a release
 	}
@@ -89,7 +89,7 @@ func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harnes
 }
 
 // countRequests returns the failed and successful requests since the last call.
-func countRequests(traffic *visitors.Generator) (failed, done int) {
+func countRequests(traffic *loadgen.Generator) (failed, done int) {
 	for _, k := range traffic.Take() {
 		failed, done = failed+k.Failed, done+k.Done
 	}

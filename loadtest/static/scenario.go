@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
 // Name is the scenario's name.
@@ -37,20 +37,20 @@ const (
 
 // nodeTraffic manages each node's traffic separately, so that it can be paused while the node is down.
 type nodeTraffic struct {
-	site         visitors.Site
-	generators   []*visitors.Generator
+	site         loadgen.Site
+	generators   []*loadgen.Generator
 	done, failed int
 	failures     string
 }
 
-func (c *nodeTraffic) siteAt(node int) visitors.Site {
+func (c *nodeTraffic) siteAt(node int) loadgen.Site {
 	s := c.site
 	s.Nodes = s.Nodes[node : node+1]
 	return s
 }
 
 func (c *nodeTraffic) start(ctx context.Context, node int) {
-	c.generators[node] = visitors.Start(ctx, c.siteAt(node))
+	c.generators[node] = loadgen.Start(ctx, c.siteAt(node))
 }
 
 // stop waits for a node's in-flight requests and adds its results to the totals.
@@ -69,12 +69,12 @@ func (c *nodeTraffic) stop(node int) {
 
 // Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: visitors.Origin()})
+	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	c := &nodeTraffic{generators: make([]*visitors.Generator, nodes)}
+	c := &nodeTraffic{generators: make([]*loadgen.Generator, nodes)}
 	if c.site, err = f.OpenSite(ctx, rate); err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"

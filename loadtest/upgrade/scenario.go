@@ -9,11 +9,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
-	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
 // Name is the scenario's name.
@@ -56,7 +56,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 }
 
 func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name string) (err error) {
-	f, err := e.StartFleet(ctx, name, harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: visitors.Origin()})
+	f, err := e.StartFleet(ctx, name, harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name 
 		return err
 	}
 	e.Logf("starting traffic")
-	traffic := visitors.Start(ctx, site)
+	traffic := loadgen.Start(ctx, site)
 	harness.Pause(ctx, harness.Pick(e, baselineTime, baselineTime/2, time.Second))
 	before := traffic.Take()
 	start := time.Now()
@@ -113,7 +113,7 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 }
 
 // addChecks adds the results to rep.
-func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []visitors.Outcome) {
+func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []loadgen.Outcome) {
 	var all, baseline harness.Samples
 	failed, goingAway, done, errNote := 0, 0, 0, ""
 	for i, o := range during {

@@ -27,6 +27,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/certstore"
 	"github.com/edgefleet/edgefleet/tls/issuance"
@@ -233,7 +234,7 @@ func memberOptions(t *testing.T, ca *mtls.CA, id fleet.MemberID) consensus.Optio
 func (w *raftFixture) leader() *raftMember {
 	w.t.Helper()
 	var found *raftMember
-	w.waitUntil("leader elected", func() bool {
+	eventually(w.t, "leader elected", func() bool {
 		for _, m := range w.members {
 			if m.node.IsLeader() && m.node.Barrier(w.t.Context()) == nil {
 				found = m
@@ -245,19 +246,7 @@ func (w *raftFixture) leader() *raftMember {
 	return found
 }
 
-func (w *raftFixture) waitUntil(condition string, ok func() bool) {
-	w.t.Helper()
-	deadline := time.After(killTimeout)
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			w.t.Fatalf("timed out after %s: %s", killTimeout, condition)
-		}
-	}
-}
+var eventually = testenv.Poller{Timeout: killTimeout, Interval: 5 * time.Millisecond}.Eventually
 
 func (w *raftFixture) do(b command.Body) {
 	w.t.Helper()
@@ -395,7 +384,7 @@ func (w *raftFixture) issue(t *testing.T, name fleet.HostName, k *killer) {
 	}
 	defer func() { end() }()
 	var c fleet.CertificateRecord
-	w.waitUntil(fmt.Sprintf("%s has a certificate with a renewal time", name), func() (ok bool) {
+	eventually(w.t, fmt.Sprintf("%s has a certificate with a renewal time", name), func() (ok bool) {
 		v := leading.state().Read()
 		c, ok = v.Certificate(name)
 		return ok && !c.Renewal.At.IsZero() && len(v.OrdersOf(name)) == 0 && len(v.Challenges()) == 0

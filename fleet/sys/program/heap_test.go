@@ -6,6 +6,8 @@ import (
 	"runtime/metrics"
 	"testing"
 	"time"
+
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 func TestPercent(t *testing.T) {
@@ -28,10 +30,9 @@ func TestTuneGC(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); TuneGC(ctx) }()
-	for deadline := time.Now().Add(10 * time.Second); current() != maxPercent; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("GOGC is %d, want %d", current(), maxPercent)
-		}
+	poller := testenv.Poller{Timeout: 10 * time.Second, Interval: time.Millisecond}
+	if !poller.Poll(func() bool { return current() == maxPercent }) {
+		t.Fatalf("GOGC is %d, want %d", current(), maxPercent)
 	}
 	cancel()
 	<-done

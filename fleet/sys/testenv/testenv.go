@@ -1,4 +1,5 @@
-// Package testenv provides machine resources for tests: peers, binaries of this module and loopback addresses.
+// Package testenv provides machine resources for tests: peers, binaries of this module and loopback addresses. It also
+// has the polling helper that all tests use.
 //
 // A peer is third-party software that a test runs against, such as BIND, PostgreSQL or git. CONTRIBUTING.md describes
 // the test tiers.

@@ -10,7 +10,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/releaser"
+	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/edgenode"
 	"github.com/edgefleet/edgefleet/edgenode/cmd/edgenode/cli"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"

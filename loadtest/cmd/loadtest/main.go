@@ -279,8 +279,8 @@ func newTLSServerCommand() *cobra.Command {
 func newHandshakesCommand() *cobra.Command {
 	var v hosts.HandshakeLoad
 	cmd := &cobra.Command{
-		Use: "visitors", Short: "Generate TLS handshakes against servers", Args: program.NoArguments, Hidden: true,
-		Example: "  loadtest visitors --to 127.0.0.1:8443 --prefix due --hosts 100 --until 2026-01-01T00:00:00Z",
+		Use: "handshakes", Short: "Generate TLS handshakes against servers", Args: program.NoArguments, Hidden: true,
+		Example: "  loadtest handshakes --to 127.0.0.1:8443 --prefix due --hosts 100 --until 2026-01-01T00:00:00Z",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return v.Run(cmd.Context(), cmd.OutOrStdout())
 		},

@@ -1,4 +1,4 @@
-package visitors
+package loadgen
 
 import (
 	"bufio"

@@ -1,9 +1,9 @@
-// Package visitors generates client traffic for a site: HTTP/1.1 with and without keep-alive, HTTP/2, slow uploads and
+// Package loadgen generates client traffic for a site: HTTP/1.1 with and without keep-alive, HTTP/2, slow uploads and
 // WebSockets.
 //
 // Every response is verified and nothing is retried, so any dropped connection, rejected request or wrong response
 // counts as a failure.
-package visitors
+package loadgen
 
 import (
 	"context"

@@ -35,7 +35,7 @@ var arrows = map[string][]string{
 
 	"controlplane/command":      {"fleet"},
 	"controlplane/state":        {"fleet"},
-	"controlplane/fsm":          {"fleet", "controlplane/command", "controlplane/state"},
+	"controlplane/fsm":          {"fleet", "controlplane/hoststate", "controlplane/command", "controlplane/state"},
 	"controlplane/pacing":       {},
 	"controlplane/consensus":    {"fleet", "observability", "tls", "controlplane/pacing", "controlplane/command", "controlplane/state", "controlplane/fsm"},
 	"controlplane/leader":       {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/apiv1"},
@@ -46,7 +46,7 @@ var arrows = map[string][]string{
 	"controlplane/client":       {"fleet", "controlplane/apiv1"},
 	"controlplane/backup":       {"fleet", "observability", "tls", "controlplane/pacing", "controlplane/keys", "controlplane/state", "controlplane/datadir"},
 	"controlplane/bus":          {"fleet", "observability", "tls", "controlplane/state"},
-	"controlplane/blobs":        {"fleet", "tls", "controlplane/keys", "controlplane/state"},
+	"controlplane/blobs":        {"fleet", "controlplane/hoststate", "tls", "controlplane/keys", "controlplane/state"},
 	"controlplane/audit":        {"fleet", "observability", "controlplane/state"},
 	"controlplane/dns":          {"fleet", "controlplane/hoststate", "observability", "controlplane/state"},
 	"controlplane/events":       {"fleet", "observability"},

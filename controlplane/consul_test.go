@@ -81,7 +81,7 @@ func TestConsul(t *testing.T) {
 		}
 		cordon := func(on bool) {
 			t.Helper()
-			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, apiv1.NodeUpdate{Cordoned: &on}, nil, client.IfMatchAny()))
+			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, apiv1.NodePatch{Cordoned: &on}, nil, client.IfMatchAny()))
 		}
 		cordon(true)
 		health(edges, map[string]string{"n1": "maintenance"})

@@ -121,7 +121,7 @@ func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) apiv1.NodeView {
 // NodeUpdateInput is the request to update a node.
 type NodeUpdateInput struct {
 	IDPath
-	Body apiv1.NodeUpdate
+	Body apiv1.NodePatch
 }
 
 func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.Node], error) {

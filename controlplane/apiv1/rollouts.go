@@ -159,8 +159,8 @@ type (
 		BakeSeconds int `json:"bake_seconds" minimum:"0" maximum:"600" doc:"Seconds that the canary node must run a change without errors before it is promoted. Zero deploys to all nodes at once."`
 	}
 
-	// NodeUpdate is the request to update a node. Omitted fields are unchanged.
-	NodeUpdate struct {
+	// NodePatch is the request to update a node. Omitted fields are unchanged.
+	NodePatch struct {
 		// Cordoned reports whether the node is excluded from DNS answers.
 		Cordoned *bool `json:"cordoned,omitempty"`
 		// Region is the node's region.

@@ -35,7 +35,7 @@ func (c *Client) WatchNode(ctx context.Context, id fleet.NodeID, o WatchOptions,
 }
 
 // UpdateNode changes the fields of a node that are set in the request.
-func (c *Client) UpdateNode(ctx context.Context, id fleet.NodeID, in apiv1.NodeUpdate, cond Precondition, opts ...Option) (fleet.Node, error) {
+func (c *Client) UpdateNode(ctx context.Context, id fleet.NodeID, in apiv1.NodePatch, cond Precondition, opts ...Option) (fleet.Node, error) {
 	return call[fleet.Node](ctx, c, newRequest(http.MethodPatch, pathf("/v1/nodes/%s", id), nil, in, opts, cond))
 }
 

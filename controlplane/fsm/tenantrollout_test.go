@@ -193,7 +193,7 @@ func TestKillSwitches(t *testing.T) {
 		},
 		{name: "tenant switch is audited for the tenant", when: activate(fleet.KillMode, "monitoring", "acme"), tenant: "acme"},
 		{name: "unknown type", when: activate("everything", "", ""), wantErr: fleet.ErrInvalid, errContains: "use one of"},
-		{name: "masks cannot be disabled", when: activate(fleet.KillRuleKind, "sensitive_data", ""), wantErr: fleet.ErrInvalid, errContains: "masks"},
+		{name: "masks cannot be disabled", when: activate(fleet.KillRuleKind, "sensitive_data", ""), wantErr: fleet.ErrInvalid, errContains: "masking rules"},
 		{name: "block mode", when: activate(fleet.KillMode, "block", ""), wantErr: fleet.ErrInvalid},
 		{name: "unknown tenant", when: activate(fleet.KillEngine, "", "gamma"), wantErr: fleet.ErrNotFound},
 		{name: "missing expiry", when: command.KillSwitchPut{Kind: fleet.KillEngine}, wantErr: fleet.ErrInvalid, errContains: "must expire"},

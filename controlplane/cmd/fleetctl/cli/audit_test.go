@@ -102,12 +102,12 @@ func TestAuditExport_VerifiesOffline(t *testing.T) {
 	}{
 		"trusted key":      {[]string{out, "--key", good}, 0, "verified 5 audit entries of cluster c1 (1 to 5); last hash " + es[4].Hash},
 		"embedded key":     {[]string{out}, 0, "verified with the embedded key"},
-		"wrong key":        {[]string{out, "--key", keyFile(t, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32)))}, 1, "line 1: the export is of another audit key"},
+		"wrong key":        {[]string{out, "--key", keyFile(t, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32)))}, 1, "line 1: the export is signed by audit key"},
 		"invalid key file": {[]string{out, "--key", out}, 1, "contains no PEM-encoded Ed25519 public key"},
 		"modified entry":   {[]string{tempFile(t, "a", strings.Replace(string(got), "tenant/acme", "tenant/evil", 1)), "--key", good}, 1, "line 2: audit entry 1 was changed"},
-		"truncated export": {[]string{tempFile(t, "a", exportPart(t, es, 1, 2)), "--key", good}, 1, "breaks off after entry 2 of 5"},
+		"truncated export": {[]string{tempFile(t, "a", exportPart(t, es, 1, 2)), "--key", good}, 1, "is truncated after entry 2 of 5"},
 		"missing file":     {[]string{out + "x"}, 1, "no such file"},
-		"not an export":    {[]string{tempFile(t, "a", `{"seq":1}`+"\n")}, 1, "line 1: not a line of an export"},
+		"not an export":    {[]string{tempFile(t, "a", `{"seq":1}`+"\n")}, 1, "line 1: invalid export line"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var stdout lines
@@ -182,7 +182,7 @@ func TestAuditVerify_ComparesMembers(t *testing.T) {
 		"identical chains": {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, es, 1, 2), 0, "m2      2        1     2   " + es[1].Hash[:12] + "  verified"},
 		"diverged chain":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, evil, 1, 2), 1, "chain differs from member m1"},
 		"lagging member":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 422\n" + `{"status":422,"kind":"invalid","detail":"the newest is 1"}`, 1, "the newest is 1"},
-		"truncated part":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + strings.SplitAfter(exportPart(t, es, 1, 2), "\n")[0], 1, "breaks off"},
+		"truncated part":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + strings.SplitAfter(exportPart(t, es, 1, 2), "\n")[0], 1, "is truncated"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			second := startAPI(t, tc.second)

@@ -188,7 +188,7 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return apiv1.NodeUpdate{Cordoned: &cordon} }
+			edit := func(fleet.Node) any { return apiv1.NodePatch{Cordoned: &cordon} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine(done, n.ID)
 			})
@@ -317,7 +317,7 @@ func (a *app) nodeLabel() *cobra.Command {
 				if labels[name] = value; value == "" {
 					delete(labels, name)
 				}
-				return apiv1.NodeUpdate{Labels: &labels}
+				return apiv1.NodePatch{Labels: &labels}
 			}
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
@@ -401,7 +401,7 @@ func (a *app) nodeWeight() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return apiv1.NodeUpdate{Weight: &weight} }
+			edit := func(fleet.Node) any { return apiv1.NodePatch{Weight: &weight} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.printLine("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
 			})

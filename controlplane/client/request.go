@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // request is an API request, independent of the member that receives it.
@@ -126,7 +126,8 @@ func (c *Client) mutate(ctx context.Context, r request) ([]byte, error) {
 	overallCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	rotated, unknown := *c, error(nil)
-	for backoff := initialRetryBackoff; ; backoff = min(2*backoff, maxRetryBackoff) {
+	backoff := retry.NewBackoff(initialRetryBackoff, maxRetryBackoff)
+	for {
 		attemptCtx, cancel := context.WithTimeout(overallCtx, c.timeout/attemptsPerTimeout)
 		raw, err := rotated.roundTrip(attemptCtx, r)
 		cancel()
@@ -138,13 +139,11 @@ func (c *Client) mutate(ctx context.Context, r request) ([]byte, error) {
 			return raw, err
 		}
 		rotated.addrs = slices.Concat(rotated.addrs[1:], rotated.addrs[:1])
-		select {
-		case <-overallCtx.Done():
+		if !retry.Sleep(overallCtx, retry.Jitter(backoff.Next(), 0.5, 1)) {
 			if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) {
 				return nil, ctx.Err()
 			}
 			return nil, fmt.Errorf("%w; the outcome is unknown: retry with idempotency key %s to apply the change at most once", unknown, r.header.Get(headerIdempotencyKey))
-		case <-time.After(backoff/2 + mathrand.N(backoff/2)):
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // maxEvent is the maximum size of a server-sent event. The API's events stay below fleet.MaxEventBytes.
@@ -145,10 +146,8 @@ func (c *Client) Follow(ctx context.Context, path string, query url.Values, onEr
 			onError(err)
 		}
 		rotated.addrs = slices.Concat(rotated.addrs[1:], rotated.addrs[:1])
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, reconnectDelay) {
 			return ctx.Err()
-		case <-time.After(reconnectDelay):
 		}
 	}
 }

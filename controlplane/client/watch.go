@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Freshness describes how current a read response is.
@@ -117,8 +117,9 @@ type watcher struct {
 
 // next blocks until the response differs from the previous response.
 func (w *watcher) next(ctx context.Context) ([]byte, error) {
-	for backoff := w.o.Backoff; ; {
-		if w.last != nil && !sleep(ctx, jittered(w.interval())) {
+	backoff := retry.NewBackoff(w.o.Backoff, maxWatchBackoff)
+	for {
+		if w.last != nil && !retry.Sleep(ctx, jittered(w.interval())) {
 			return nil, ctx.Err()
 		}
 		raw, err := w.poll(ctx)
@@ -129,7 +130,7 @@ func (w *watcher) next(ctx context.Context) ([]byte, error) {
 			w.last = raw
 			return raw, nil
 		case err == nil:
-			backoff = w.o.Backoff
+			backoff.Reset()
 			continue
 		case !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) && !errors.Is(err, fleet.ErrRateLimited):
 			return nil, err
@@ -138,10 +139,9 @@ func (w *watcher) next(ctx context.Context) ([]byte, error) {
 			w.o.OnError(err)
 		}
 		w.client.addrs = slices.Concat(w.client.addrs[1:], w.client.addrs[:1])
-		if !sleep(ctx, jittered(backoff)) {
+		if !retry.Sleep(ctx, jittered(backoff.Next())) {
 			return nil, ctx.Err()
 		}
-		backoff = min(2*backoff, maxWatchBackoff)
 	}
 }
 
@@ -174,17 +174,5 @@ func (w *watcher) poll(ctx context.Context) ([]byte, error) {
 
 // jittered returns a random duration between 0.5d and 1.5d, to spread out retries.
 func jittered(d time.Duration) time.Duration {
-	return d/2 + rand.N(d+1)
-}
-
-// sleep waits for d and returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
+	return retry.Jitter(d, 0.5, 1.5)
 }

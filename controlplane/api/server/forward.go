@@ -13,6 +13,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // leaderFirstTimeout is how long a follower waits for the leader before it serves a poll locally.
@@ -126,15 +127,14 @@ func (s *Server) serveOnLeader(w http.ResponseWriter, r *http.Request, c *Caller
 	}
 	retryCtx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	for backoff := initialForwardBackoff; ; backoff = min(2*backoff, maxForwardBackoff) {
+	backoff := retry.NewBackoff(initialForwardBackoff, maxForwardBackoff)
+	for {
 		err := s.tryLeader(w, r, c, op)
 		if c.forwarded || !errors.Is(err, fleet.ErrNotLeader) {
 			return err
 		}
-		select {
-		case <-retryCtx.Done():
+		if !backoff.Wait(retryCtx) {
 			return err
-		case <-time.After(backoff):
 		}
 		if c.unknown { // reauthenticate, because this member may have become the leader
 			fresh := Caller{RequestID: c.RequestID, traceID: c.traceID}

@@ -23,6 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/audit"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 func (a *app) auditCommand() *cobra.Command {
@@ -141,10 +142,8 @@ func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint
 		if err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, followInterval) {
 			return ctx.Err()
-		case <-time.After(followInterval):
 		}
 	}
 }

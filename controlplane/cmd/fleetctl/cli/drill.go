@@ -15,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const drillLong = "A drill rehearses a disaster on the running fleet and measures recovery. RTO is the longest gap between\n" +
@@ -112,7 +113,7 @@ func (a *app) showDrill(d fleet.Drill) error {
 func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet.Drill, error) {
 	d, err := client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	for err == nil && d.State == fleet.DrillRunning {
-		if !sleep(ctx, 250*time.Millisecond) {
+		if !retry.Sleep(ctx, 250*time.Millisecond) {
 			return d, fleet.NewError(fleet.ErrTimeout, "timeout", "drill %s did not finish within %s and is still running on the leader: see 'fleetctl drill list'", d.ID, timeout)
 		}
 		var now fleet.Drill
@@ -122,18 +123,6 @@ func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet
 		d = now
 	}
 	return d, err
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }
 
 func (a *app) drillList() *cobra.Command {
@@ -367,7 +356,7 @@ func (w *markerWriter) write(ctx context.Context) error {
 			w.lost += int(w.drill.Marker) + 1
 			return fleet.NewError(fleet.ErrCorrupt, "drill", "drill %s was acknowledged but no longer exists: %d writes were lost", next.ID, w.lost)
 		case err != nil:
-			sleep(ctx, markerRetryDelay)
+			retry.Sleep(ctx, markerRetryDelay)
 			continue
 		case now.Marker == next.Marker:
 			w.recordAck(now)
@@ -404,7 +393,7 @@ func (w *markerWriter) finish(ctx context.Context) (fleet.Drill, error) {
 				back++
 				break
 			}
-			sleep(ctx, 20*markerRetryDelay)
+			retry.Sleep(ctx, 20*markerRetryDelay)
 		}
 	}
 	d.Detail = fmt.Sprintf("%d of %d killed members restarted", back, len(w.ids))
@@ -439,7 +428,7 @@ func (w *markerWriter) record(ctx context.Context, d fleet.Drill) (fleet.Drill, 
 			}
 			d.Meta = now.Meta // a marker may have arrived late
 		}
-		if !sleep(end, markerRetryDelay) {
+		if !retry.Sleep(end, markerRetryDelay) {
 			return last, fmt.Errorf("record drill %s: %w", d.ID, err)
 		}
 	}

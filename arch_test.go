@@ -74,7 +74,7 @@ var arrows = map[string][]string{
 }
 
 // deterministic lists the packages whose code runs inside FSM.Apply.
-var deterministic = []string{"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm"}
+var deterministic = []string{"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/hoststate"}
 
 // notLinked lists, for each binary that faces attackers, modules that it must not contain.
 var notLinked = map[string][]string{

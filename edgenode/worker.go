@@ -34,6 +34,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 	"github.com/edgefleet/edgefleet/tls/sni"
@@ -131,10 +132,7 @@ func (w *worker) leaveDNS(ctx context.Context) {
 	delay := w.options.Config.DNSDrainDelay
 	w.options.Telemetry.Logger.InfoContext(ctx, "leaving DNS", "serves_for", delay)
 	w.markNotServing()
-	select {
-	case <-time.After(delay):
-	case <-ctx.Done():
-	}
+	retry.Sleep(ctx, delay)
 }
 
 // markNotServing reports to the control plane that the node should receive no more traffic.

@@ -13,6 +13,7 @@ import (
 	"github.com/mholt/acmez/v3/acme"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -250,9 +251,7 @@ func (f *flow) finalize(ctx context.Context, o acme.Order) (acme.Order, error) {
 			}
 			return o, errors.New("the CA marked the order invalid without giving a reason")
 		case acme.StatusProcessing:
-			select {
-			case <-time.After(orderPollInterval):
-			case <-ctx.Done():
+			if !retry.Sleep(ctx, orderPollInterval) {
 				return o, context.Cause(ctx)
 			}
 		default:

@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // reinspectInterval is how often acknowledgments are polled without a state change. A member may derive a bundle
@@ -84,12 +85,10 @@ func (c *Challenges) awaitFollowers(ctx context.Context) error {
 	if settle == 0 {
 		settle = 500 * time.Millisecond
 	}
-	select {
-	case <-time.After(settle):
-		return nil
-	case <-ctx.Done():
+	if !retry.Sleep(ctx, settle) {
 		return context.Cause(ctx)
 	}
+	return nil
 }
 
 // CleanUp withdraws the response to a challenge.

@@ -15,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 const (
@@ -79,12 +80,7 @@ func (l *RecordSetLoop) wait(ctx context.Context, changed func(context.Context) 
 	}
 	_ = changed(until) // ctx is checked below
 	cancel()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(delay):
-		return true
-	}
+	return retry.Sleep(ctx, delay)
 }
 
 // refresh updates the list of required record sets. It is rate-limited, and returns the time to retry if it had to skip

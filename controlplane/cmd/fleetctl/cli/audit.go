@@ -23,6 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/audit"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
@@ -172,7 +173,7 @@ func (a *app) auditKey() *cobra.Command {
 			case err != nil:
 				return err
 			case len(args) > 0:
-				if err := replaceFile(args[0], writeBytes([]byte(k.PEM))); err != nil {
+				if err := replaceFile(args[0], atomicfile.Bytes([]byte(k.PEM))); err != nil {
 					return fleet.Invalid("file", "write %s: %v", args[0], err)
 				}
 				a.notef("wrote the audit key of cluster %s to %s (fingerprint %s)", k.Cluster, args[0], k.Fingerprint)
@@ -184,10 +185,6 @@ func (a *app) auditKey() *cobra.Command {
 			return write(a.Out, []byte(k.PEM))
 		},
 	}
-}
-
-func writeBytes(b []byte) func(*os.File) error {
-	return func(f *os.File) error { _, err := f.Write(b); return err }
 }
 
 // auditExporter downloads an audit export in parts and verifies each part.

@@ -251,7 +251,7 @@ func (a *app) saveConfig(c config) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("write context file: %w", err)
 	}
-	if err := replaceFile(path, func(f *os.File) error { _, err := f.Write(b); return err }); err != nil {
+	if err := replaceFile(path, atomicfile.Bytes(b)); err != nil {
 		return fmt.Errorf("write context file: %w", err)
 	}
 	return nil

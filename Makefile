@@ -11,7 +11,7 @@ LDFLAGS := -X $(MODULE)/fleet/sys/buildinfo.Version=$(VERSION) -X $(MODULE)/cont
 BUILD := go build -ldflags '$(LDFLAGS)' -o $(BIN)/
 # The binaries of the demo. badnode is the worker that `devfleet release --bad` publishes.
 DEMO := ./controlplane/cmd/controlplane ./controlplane/cmd/fleetctl ./edgenode/cmd/edgenode ./edgenode/cmd/edgesupervisor \
-	./deploy/cmd/devfleet ./loadtest/cmd/badnode github.com/letsencrypt/pebble/v2/cmd/pebble
+	./deploy/cmd/devfleet ./loadtest/cmd/badnode
 
 .DEFAULT_GOAL := help
 # Test targets use real timers and must not compete for the CPU.
@@ -96,7 +96,7 @@ test-load: peers ## Run every load scenario at its smallest size
 
 test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
 	$(TEST) -race -p 2 -timeout 30m -skip '$(NO_RACE)' $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
-		./deploy/devfleet ./tls/issuance
+		./deploy/devfleet ./deploy/localfleet ./tls/issuance
 	$(TEST) -race -short $(FAULT)
 	$(TEST) -race -timeout 20m -run 'TestDevfleet_Demo|$(RUNBOOK)|TestDisasterRecovery' $(E2E)
 

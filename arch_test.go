@@ -61,14 +61,14 @@ var arrows = map[string][]string{
 	"controlplane/drill":        {"fleet", "observability", "tls", "controlplane/backup", "controlplane/command", "controlplane/consensus", "controlplane/datadir", "controlplane/fsm", "controlplane/keys", "controlplane/leader", "controlplane/membership", "controlplane/recovery", "controlplane/state"},
 	"controlplane/usage":        {"fleet"},
 	"controlplane/discovery":    {"fleet", "observability", "controlplane/state"},
-	"deploy/faulttest":          {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "loadtest", "controlplane/membership"},
+	"deploy/faulttest":          {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "deploy", "controlplane/membership"},
 	"controlplane/api":          {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/keys", "controlplane/backup", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit"},
 	"controlplane":              {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/discovery", "controlplane/releases", "controlplane/api", "controlplane/datadir", "controlplane/membership", "controlplane/peers", "controlplane/checks", "controlplane/keys/kek", "controlplane/dns/zone", "controlplane/recovery", "controlplane/drill"},
 	"controlplane/cmd":          {"fleet", "observability", "controlplane", "controlplane/api", "controlplane/keys/kek", "controlplane/recovery"},
 	"controlplane/cmd/fleetctl": {"fleet", "controlplane/apiv1", "controlplane/client"},
 
 	"edgenode": {"fleet", "observability", "tls"},
-	"deploy":   {"fleet", "observability", "controlplane/apiv1", "controlplane/client"},
+	"deploy":   {"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/client"},
 
 	"loadtest": {"fleet", "observability", "tls", "controlplane", "controlplane/apiv1", "controlplane/client", "controlplane/state", "controlplane/consensus", "controlplane/fsm", "controlplane/command", "controlplane/events", "edgenode", "deploy"},
 }

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -48,7 +49,7 @@ func (f *Fleet) serveControl(ctx context.Context) error {
 	if err := os.Chmod(f.dir.join(socketFile), 0o600); err != nil {
 		return errors.Join(fmt.Errorf("control socket: %w", err), l.Close())
 	}
-	return serveHTTP(ctx, l, f.controlHandler())
+	return localfleet.ServeHTTP(ctx, l, f.controlHandler())
 }
 
 func (f *Fleet) controlHandler() http.Handler {
@@ -60,14 +61,14 @@ func (f *Fleet) controlHandler() http.Handler {
 			if err != nil {
 				return err
 			}
-			return p.pause()
+			return p.Pause()
 		},
 		"resume": func(_ context.Context, name string) error {
 			p, err := f.process(name)
 			if err != nil {
 				return err
 			}
-			return p.resume()
+			return p.Resume()
 		},
 	}
 	mux := http.NewServeMux()
@@ -83,13 +84,13 @@ func (f *Fleet) controlHandler() http.Handler {
 		respond(w, struct{}{}, f.releaser().Release(r.Context(), r.PathValue("version"), r.PathValue("defect")))
 	})
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
-		all := make([]ProcessStatus, 0, len(f.processes))
+		all := make([]localfleet.ProcessStatus, 0, len(f.processes))
 		for _, p := range f.processes {
-			all = append(all, p.status())
+			all = append(all, p.Status())
 		}
 		respond(w, all, nil)
 	})
-	mux.HandleFunc("GET /dns", func(w http.ResponseWriter, _ *http.Request) { respond(w, f.dns.list(), nil) })
+	mux.HandleFunc("GET /dns", func(w http.ResponseWriter, _ *http.Request) { respond(w, f.dns.Records(), nil) })
 	mux.HandleFunc("PUT /dns", func(w http.ResponseWriter, r *http.Request) {
 		var c DNSChange
 		b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxControlMessage))
@@ -97,7 +98,7 @@ func (f *Fleet) controlHandler() http.Handler {
 			err = fleet.DecodeStrict(b, &c)
 		}
 		if err == nil {
-			err = f.dns.set(c.Name, c.Type, c.Values)
+			err = f.dns.Set(c.Name, c.Type, c.Values...)
 		}
 		respond(w, struct{}{}, err)
 	})
@@ -126,13 +127,15 @@ func (c Control) Release(ctx context.Context, version, defect string) error {
 }
 
 // Status lists the processes.
-func (c Control) Status(ctx context.Context) (ps []ProcessStatus, err error) {
-	return ps, c.call(ctx, http.MethodGet, "/status", nil, &ps)
+func (c Control) Status(ctx context.Context) (ps []localfleet.ProcessStatus, err error) {
+	err = c.call(ctx, http.MethodGet, "/status", nil, &ps)
+	return ps, err
 }
 
 // Records lists the records on the customer DNS server.
-func (c Control) Records(ctx context.Context) (rs []Record, err error) {
-	return rs, c.call(ctx, http.MethodGet, "/dns", nil, &rs)
+func (c Control) Records(ctx context.Context) (rs []localfleet.Record, err error) {
+	err = c.call(ctx, http.MethodGet, "/dns", nil, &rs)
+	return rs, err
 }
 
 // SetRecords changes a record set on the customer DNS server.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -117,8 +118,8 @@ func (s *demo) showLogs(st step) {
 	logs := st.logs
 	var crashed []string
 	for _, p := range s.processes {
-		if p.status().State == Crashed {
-			crashed = append(crashed, p.name)
+		if p.Status().State == localfleet.Crashed {
+			crashed = append(crashed, p.Name)
 		}
 	}
 	if len(crashed) > 0 {
@@ -144,9 +145,9 @@ func tail(path string, n int) []string {
 
 // waitFor polls check until it returns nil. It fails immediately if a process crashes.
 func (s *demo) waitFor(ctx context.Context, check func(context.Context) error) error {
-	return poll(ctx, 50*time.Millisecond, func(ctx context.Context) error {
+	return localfleet.Poll(ctx, 50*time.Millisecond, func(ctx context.Context) error {
 		if err := s.checkCrashes(); err != nil {
-			return &fatalError{err}
+			return localfleet.Permanent(err)
 		}
 		return check(ctx)
 	})
@@ -157,7 +158,7 @@ func marker(kind string) string { return kind + "-" + strings.ToLower(rand.Text(
 
 // printNextSteps prints example commands for the running fleet.
 func (s *demo) printNextSteps() {
-	curl := fmt.Sprintf("curl --cacert %s --resolve %s:%d:%s https://%s:%d", s.acmeRootsFile(), demoHost, portHTTPS, s.layout.node(1), demoHost, portHTTPS)
+	curl := fmt.Sprintf("curl --cacert %s --resolve %s:%d:%s https://%s:%d", s.acmeRootsFile(), demoHost, localfleet.PortHTTPS, s.layout.node(1), demoHost, localfleet.PortHTTPS)
 	s.printf(`
 The fleet is running. Press Ctrl-C to stop it. In another terminal, try:
 
@@ -170,7 +171,7 @@ The fleet is running. Press Ctrl-C to stop it. In another terminal, try:
   %s --dir %s status          # also: logs m1, dns list
   %s --dir %s kill m1         # then: start m1, pause n2, resume n2
   %s --dir %s release 1.0.1   # then: %s rollout start 1.0.1
-`, strings.Join(s.layout.allMembers(portAPI), ","), s.apiCAFile(), s.tokens.operator, demoTenant, s.binary("fleetctl"), curl, curl,
+`, strings.Join(s.layout.allMembers(localfleet.PortAPI), ","), s.apiCAFile(), s.tokens.operator, demoTenant, s.binary("fleetctl"), curl, curl,
 		s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path, s.binary("fleetctl"))
 }
 
@@ -213,21 +214,21 @@ func (s *demo) writeReadyFile() error {
 		return nil
 	}
 	r := Ready{
-		API: "https://" + hostPort(s.layout.member(1), portAPI), Token: s.tokens.operator, Tenant: demoTenant, TenantToken: s.tokens.tenant,
-		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(), DNS: hostPort(s.layout.member(1), portDNS), CustomerDNS: s.layout.customerDNS(),
+		API: "https://" + localfleet.HostPort(s.layout.member(1), localfleet.PortAPI), Token: s.tokens.operator, Tenant: demoTenant, TenantToken: s.tokens.tenant,
+		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(), DNS: localfleet.HostPort(s.layout.member(1), localfleet.PortDNS), CustomerDNS: s.layout.customerDNS(),
 		Zone: Zone, Host: demoHost, Origin: "http://" + s.layout.origin(),
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
-		r.Edges = append(r.Edges, ReadyEdge{nodeName(i), s.layout.node(i), portHTTPS, portHTTP, s.pid(nodeName(i))})
+		r.Edges = append(r.Edges, ReadyEdge{nodeName(i), s.layout.node(i), localfleet.PortHTTPS, localfleet.PortHTTP, s.pid(nodeName(i))})
 	}
 	for i := 1; i <= s.layout.members; i++ {
-		r.Members = append(r.Members, ReadyMember{memberName(i), hostPort(s.layout.member(i), portAPI), s.pid(memberName(i))})
+		r.Members = append(r.Members, ReadyMember{memberName(i), localfleet.HostPort(s.layout.member(i), localfleet.PortAPI), s.pid(memberName(i))})
 	}
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode ready file: %w", err)
 	}
-	return writeFile(s.opts.ReadyFile, append(b, '\n'))
+	return localfleet.WriteFile(s.opts.ReadyFile, append(b, '\n'))
 }
 
 func (f *Fleet) removeReadyFile() error {

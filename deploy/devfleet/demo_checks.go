@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -29,13 +30,13 @@ func (s *demo) onEveryNode(ctx context.Context, check func(context.Context, *edg
 }
 
 func (s *demo) newEdgeClient(i int, noKeepAlive bool) *edgeClient {
-	return newEdgeClient(nodeName(i), hostPort(s.layout.node(i), portHTTPS), string(demoHost), s.roots, noKeepAlive)
+	return newEdgeClient(nodeName(i), localfleet.HostPort(s.layout.node(i), localfleet.PortHTTPS), string(demoHost), s.roots, noKeepAlive)
 }
 
 // checkHTTPS sends one verified request through each node. It does not retry, because the host is already reported as
 // active.
 func (s *demo) checkHTTPS(ctx context.Context) (note string, err error) {
-	if s.roots, err = loadPool(s.acmeRootsFile()); err != nil {
+	if s.roots, err = localfleet.LoadPool(s.acmeRootsFile()); err != nil {
 		return "", err
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
@@ -96,7 +97,7 @@ func (s *demo) waitForEvent(ctx context.Context, page string) (raw []byte, e fle
 		for _, r := range all {
 			var got fleet.Event
 			if err := json.Unmarshal(r, &got); err != nil {
-				return &fatalError{fmt.Errorf("decode event: %w", err)}
+				return localfleet.Permanent(fmt.Errorf("decode event: %w", err))
 			}
 			if strings.Contains(got.Path, page) {
 				raw, e = r, got

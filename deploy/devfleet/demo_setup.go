@@ -6,15 +6,15 @@ import (
 	"net"
 	"os"
 	"strings"
-	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // startExternalServices starts the origin and the ACME CA.
 func (s *demo) startExternalServices(ctx context.Context) (string, error) {
-	if err := preparePebble(s.dir.pebbleFiles(), s.layout, time.Now()); err != nil {
+	if _, err := localfleet.WriteCertificates(s.pebble().Dir, s.pebble().IP); err != nil {
 		return "", err
 	}
 	for _, name := range []string{"origin", "pebble"} {
@@ -22,7 +22,7 @@ func (s *demo) startExternalServices(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	return s.layout.acmeDirectory(), s.waitFor(ctx, func(ctx context.Context) error {
+	return s.pebble().Directory(), s.waitFor(ctx, func(ctx context.Context) error {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", s.layout.origin())
 		if err != nil {
 			return err
@@ -34,7 +34,7 @@ func (s *demo) startExternalServices(ctx context.Context) (string, error) {
 // bootstrapCluster initializes the cluster and starts its first member.
 func (s *demo) bootstrapCluster(ctx context.Context) (string, error) {
 	name := memberName(1)
-	if err := s.writeConfig(name, s.memberConfig(1)); err != nil {
+	if err := localfleet.WriteConfig(s.configFile(name), s.memberConfig(1)); err != nil {
 		return "", err
 	}
 	if err := s.runTool(ctx, name, binControlPlane, "init", "--config", s.configFile(name)); err != nil {
@@ -52,7 +52,7 @@ func (s *demo) bootstrapCluster(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read API CA certificate: %w", err)
 	}
-	if s.api, err = newAPI(s.layout.allMembers(portAPI), ca, s.tokens.operator); err != nil {
+	if s.api, err = newAPI(s.layout.allMembers(localfleet.PortAPI), ca, s.tokens.operator); err != nil {
 		return "", err
 	}
 	leader, err := s.waitForLeader(ctx)
@@ -65,7 +65,7 @@ func (f *Fleet) apiCAFile() string         { return f.dir.data(memberName(1)) + 
 
 // waitForLeader waits until a member reports a leader and returns the leader's ID.
 func (s *demo) waitForLeader(ctx context.Context) (leader fleet.MemberID, err error) {
-	return leader, s.waitFor(ctx, func(ctx context.Context) error {
+	err = s.waitFor(ctx, func(ctx context.Context) error {
 		c, err := s.api.cluster(ctx)
 		if err == nil && c.Leader == "" {
 			err = fleet.NewError(fleet.ErrUnavailable, "leader", "the cluster has no leader")
@@ -73,6 +73,7 @@ func (s *demo) waitForLeader(ctx context.Context) (leader fleet.MemberID, err er
 		leader = c.Leader
 		return err
 	})
+	return leader, err
 }
 
 // joinMembers joins the remaining members in sequence, as an operator would: it creates a join token through the API
@@ -84,10 +85,10 @@ func (s *demo) joinMembers(ctx context.Context) (string, error) {
 	}
 	for i := 2; i <= s.layout.members; i++ {
 		name := memberName(i)
-		if err := s.writeConfig(name, s.memberConfig(i)); err != nil {
+		if err := localfleet.WriteConfig(s.configFile(name), s.memberConfig(i)); err != nil {
 			return "", err
 		}
-		if err := writeFile(s.kekFile(i), kek); err != nil {
+		if err := localfleet.WriteFile(s.kekFile(i), kek); err != nil {
 			return "", err
 		}
 		token, err := s.api.joinToken(ctx, fleet.JoinMember)
@@ -96,7 +97,7 @@ func (s *demo) joinMembers(ctx context.Context) (string, error) {
 		}
 		join := []string{"join", "--config", s.configFile(name), "--token", token}
 		if s.opts.Consul == "" { // otherwise the first member is discovered through Consul
-			join = append(join, "--address", hostPort(s.layout.member(1), portAPI))
+			join = append(join, "--address", localfleet.HostPort(s.layout.member(1), localfleet.PortAPI))
 		}
 		if err := s.runTool(ctx, name, binControlPlane, join...); err != nil {
 			return "", err
@@ -116,7 +117,7 @@ func (s *demo) joinMembers(ctx context.Context) (string, error) {
 
 // releaser returns the Releaser that signs this fleet's binary releases.
 func (f *Fleet) releaser() releaser.Releaser {
-	return releaser.Releaser{Dir: f.dir.join("releases"), Binaries: f.opts.Binaries, Addrs: f.layout.allMembers(portAPI), CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile()}
+	return releaser.Releaser{Dir: f.dir.join("releases"), Binaries: f.opts.Binaries, Addrs: f.layout.allMembers(localfleet.PortAPI), CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile()}
 }
 
 // enrollNodes starts each node with a join token and waits until all are serving.
@@ -131,10 +132,10 @@ func (s *demo) enrollNodes(ctx context.Context) (string, error) {
 			return "", err
 		}
 		cfg := s.nodeConfig(i)
-		if err := writeFile(cfg.JoinTokenFile, []byte(token+"\n")); err != nil {
+		if err := localfleet.WriteFile(cfg.JoinTokenFile, []byte(token+"\n")); err != nil {
 			return "", err
 		}
-		if err := s.writeConfig(name, cfg); err != nil {
+		if err := localfleet.WriteConfig(s.configFile(name), cfg); err != nil {
 			return "", err
 		}
 		if err := s.start(ctx, name); err != nil {
@@ -186,7 +187,7 @@ func (s *demo) setRecords(context.Context) (string, error) {
 	}
 	var note []string
 	for _, r := range s.records {
-		if err := s.dns.set(r.Name, r.Type, []string{r.Value}); err != nil {
+		if err := s.dns.Set(r.Name, r.Type, r.Value); err != nil {
 			return "", err
 		}
 		note = append(note, r.Name+" "+r.Type)

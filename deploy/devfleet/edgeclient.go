@@ -17,8 +17,10 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/net/websocket"
+	"github.com/coder/websocket"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 )
 
 // edgeClient sends requests for the demo host to one specific edge node, bypassing DNS.
@@ -51,7 +53,7 @@ func (c *edgeClient) close() { c.client.CloseIdleConnections() }
 
 // do sends one request and returns the status and the first 64 KiB of the response body.
 func (c *edgeClient) do(ctx context.Context, method, path, contentType string, body io.Reader) (int, string, error) {
-	req, err := http.NewRequestWithContext(ctx, method, "https://"+net.JoinHostPort(c.host, fmt.Sprint(portHTTPS))+path, body)
+	req, err := http.NewRequestWithContext(ctx, method, "https://"+net.JoinHostPort(c.host, fmt.Sprint(localfleet.PortHTTPS))+path, body)
 	if err != nil {
 		return 0, "", fmt.Errorf("create request: %w", err)
 	}
@@ -118,36 +120,25 @@ func (c *edgeClient) checkBenign(ctx context.Context) error {
 }
 
 func (c *edgeClient) checkWebSocket(ctx context.Context) error {
-	cfg, err := websocket.NewConfig("wss://"+c.host+"/ws", "https://"+c.host)
+	// net/http uses HTTP/1.1 for upgrade requests.
+	conn, _, err := websocket.Dial(ctx, "wss://"+c.host+"/ws", &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
+		HTTPClient: c.client,
+		HTTPHeader: http.Header{"User-Agent": {"devfleet/1.0"}, "Origin": {"https://" + c.host}},
+	})
 	if err != nil {
 		return err
 	}
-	cfg.Header.Set("User-Agent", "devfleet/1.0")
-	tlsConfig := c.tls()
-	tlsConfig.NextProtos = []string{"http/1.1"}
-	conn, err := (&tls.Dialer{Config: tlsConfig}).DialContext(ctx, "tcp", c.addr)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close() }()
-	if deadline, ok := ctx.Deadline(); ok {
-		if err := conn.SetDeadline(deadline); err != nil {
-			return err
-		}
-	}
-	ws, err := websocket.NewClient(cfg, conn)
-	if err != nil {
-		return err
-	}
+	defer func() { _ = conn.CloseNow() }()
 	for i := range 3 {
-		sent, got := fmt.Sprintf("message %d", i), ""
-		if err := websocket.Message.Send(ws, sent); err != nil {
+		sent := fmt.Sprintf("message %d", i)
+		if err := conn.Write(ctx, websocket.MessageText, []byte(sent)); err != nil {
 			return err
 		}
-		if err := websocket.Message.Receive(ws, &got); err != nil {
+		_, got, err := conn.Read(ctx)
+		if err != nil {
 			return err
 		}
-		if got != sent {
+		if string(got) != sent {
 			return fmt.Errorf("sent %q, got %q", sent, got)
 		}
 	}

@@ -80,9 +80,9 @@ func TestStream_CountsFailures(t *testing.T) {
 	}))
 	v, fresh := devfleet.NewEdgeClient("n1", addr, "example.com", roots, false), devfleet.NewEdgeClient("n2", addr, "example.com", roots, true)
 	s := devfleet.StartStream(t.Context(), devfleet.EdgeClients{v, fresh})
-	eventually(t, atLeast(s, 10))
+	eventually(t, "the stream sends requests", atLeast(s, 10))
 	failing.Store(true)
-	eventually(t, atLeast(s, s.Total()+3))
+	eventually(t, "the stream sends requests", atLeast(s, s.Total()+3))
 	total, err := s.Stop()
 	if err == nil || !strings.Contains(err.Error(), "returned 502") || !strings.Contains(err.Error(), fmt.Sprintf("of %d requests failed", total)) {
 		t.Errorf("stop: %v", err)
@@ -95,7 +95,7 @@ func TestStream_CountsFailures(t *testing.T) {
 func TestStream_NoFailures(t *testing.T) {
 	addr, roots := serveTLS(t, devfleet.OriginHandler())
 	s := devfleet.StartStream(t.Context(), devfleet.EdgeClients{devfleet.NewEdgeClient("n1", addr, "example.com", roots, true)})
-	eventually(t, atLeast(s, 5))
+	eventually(t, "the stream sends requests", atLeast(s, 5))
 	if total, err := s.Stop(); err != nil || total < 5 {
 		t.Errorf("stop: %d, %v", total, err)
 	}

@@ -2,8 +2,8 @@
 // enroll nodes, add a host, issue a certificate, block an attack and fail members.
 //
 // It also runs the external services that a fleet needs: a customer DNS server, an origin and an ACME CA (Pebble). It
-// drives the other binaries only through their command lines, configuration files and public API. All child processes
-// exit with devfleet, even after SIGKILL.
+// is built on package localfleet, and adds fixed addresses, a persistent directory and a control socket. All child
+// processes exit with devfleet, even after SIGKILL.
 //
 // It is not for production use: keys and tokens are stored unprotected in its directory.
 package devfleet
@@ -19,21 +19,24 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // Fleet is a running fleet.
 type Fleet struct {
-	opts     Options
-	layout   layout
-	dir      *workdir
-	launcher *lifecycle.Launcher
-	dns      *customerDNS
+	opts   Options
+	layout layout
+	dir    *workdir
+	dns    *localfleet.DNSServer
 	// processes is in initial start order.
-	processes []*process
+	processes []*localfleet.Service
 }
+
+// stopGrace is how long a process may take to exit after SIGTERM.
+const stopGrace = 10 * time.Second
 
 // ErrDemoFailed indicates that a demo step failed. The details have already been printed.
 var ErrDemoFailed = errors.New("demo failed")
@@ -73,65 +76,58 @@ func Up(ctx context.Context, o Options) (err error) {
 }
 
 func newFleet(o Options, l layout, dir *workdir) (*Fleet, error) {
-	f := &Fleet{opts: o, layout: l, dir: dir, launcher: lifecycle.NewLauncher()}
+	f := &Fleet{opts: o, layout: l, dir: dir}
 	var err error
-	if f.dns, err = newCustomerDNS(string(Zone), l.allMembers(portDNS)); err != nil {
+	if f.dns, err = localfleet.NewDNSServer(Zone, l.allMembers(localfleet.PortDNS)...); err != nil {
 		return nil, err
 	}
 	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("locate executable: %w", err)
 	}
-	files := dir.pebbleFiles()
-	f.add("origin", self, []string{"origin", "--listen", l.origin()}, nil)
-	f.add("pebble", f.binary(binPebble), []string{"-config", files.config, "-dnsserver", l.customerDNS()}, pebbleEnv)
+	f.add("origin", self, "origin", "--listen", l.origin())
+	f.add("pebble", self, f.pebble().Args()...)
 	for i := 1; i <= l.members; i++ {
-		f.add(memberName(i), f.binary(binControlPlane), []string{"run", "--config", f.configFile(memberName(i))}, nil)
+		f.add(memberName(i), f.binary(binControlPlane), "run", "--config", f.configFile(memberName(i)))
 	}
 	for i := 1; i <= l.nodes; i++ {
-		f.add(nodeName(i), f.binary(binSupervisor), []string{"run", "--config", f.configFile(nodeName(i))}, nil)
+		f.add(nodeName(i), f.binary(binSupervisor), "run", "--config", f.configFile(nodeName(i)))
 	}
 	return f, nil
 }
 
 func (f *Fleet) binary(name string) string { return filepath.Join(f.opts.Binaries, name) }
 
-func (f *Fleet) add(name, path string, args, env []string) {
-	f.processes = append(f.processes, f.newProcess(name, path, args, env))
+// add adds a stopped process to the fleet.
+func (f *Fleet) add(name, path string, args ...string) {
+	f.processes = append(f.processes, &localfleet.Service{Command: f.command(name, path, args)})
 }
 
-func (f *Fleet) newProcess(name, path string, args, env []string) *process {
-	return &process{name: name, path: path, args: args, env: append([]string{envID + "=" + f.dir.id}, env...), log: f.dir.log(name), launcher: f.launcher, state: Stopped}
+func (f *Fleet) command(name, path string, args []string) localfleet.Command {
+	return localfleet.Command{Name: name, Path: path, Args: args, Env: []string{localfleet.EnvID + "=" + f.dir.id}, LogFile: f.dir.log(name)}
 }
 
 // run serves DNS and the control socket, runs the demo, and then stops all processes in reverse order.
 func (f *Fleet) run(ctx context.Context) error {
-	// The services outlive ctx because processes need DNS until they have stopped.
-	services, stopServices := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopServices()
-	g, services := errgroup.WithContext(services)
-	// A failing service also aborts the demo.
+	if err := f.dns.Listen(ctx, f.layout.customerDNS()); err != nil {
+		return err
+	}
+	// The control socket outlives ctx, so that it is available until the processes have stopped.
+	control, stopControl := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopControl()
+	g, control := errgroup.WithContext(control)
+	// A failure of the control socket also aborts the demo.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	context.AfterFunc(services, func() { cancel(context.Cause(services)) })
-	ready := make(chan struct{})
-	g.Go(func() error { return f.dns.run(services, f.layout.customerDNS(), func() { close(ready) }) })
-	g.Go(func() error { return f.serveControl(services) })
+	context.AfterFunc(control, func() { cancel(context.Cause(control)) })
+	g.Go(func() error { return f.serveControl(control) })
 
-	var err error
-	select {
-	case <-ready:
-		err = f.runDemo(ctx)
-	case <-services.Done():
-	}
+	err := f.runDemo(ctx)
 	start := time.Now()
 	stopErr := f.stopAll(context.WithoutCancel(ctx))
 	f.report("all processes stopped", time.Since(start), "", stopErr)
-	err = errors.Join(err, stopErr)
-	stopServices()
-	err = errors.Join(err, g.Wait())
-	f.launcher.Close()
-	return err
+	stopControl()
+	return errors.Join(err, stopErr, g.Wait(), f.dns.Close())
 }
 
 // report prints the result line of a step, followed by the error if it failed.
@@ -173,12 +169,12 @@ func (f *Fleet) stopAll(ctx context.Context) error {
 	rest := slices.Clone(f.processes)
 	for len(rest) > 0 {
 		last := rest[len(rest)-1]
-		first := slices.IndexFunc(rest, func(p *process) bool { return p.path == last.path })
+		first := slices.IndexFunc(rest, func(p *localfleet.Service) bool { return p.Path == last.Path })
 		var mu sync.Mutex
 		var g sync.WaitGroup
 		for _, p := range rest[first:] {
 			g.Go(func() {
-				if err := p.stop(ctx, stopGrace); err != nil {
+				if err := p.Stop(ctx, stopGrace); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					errs = append(errs, err)
@@ -195,21 +191,21 @@ func (f *Fleet) stopAll(ctx context.Context) error {
 func (f *Fleet) killOrphans(ctx context.Context) error {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	err := poll(wait, 20*time.Millisecond, func(context.Context) error { return stillRunningError(markedProcesses(f.dir.id)) })
+	err := localfleet.Poll(wait, 20*time.Millisecond, func(context.Context) error { return localfleet.CheckMarkedExited(f.dir.id) })
 	if err == nil {
 		return nil
 	}
-	return errors.Join(fmt.Errorf("after shutdown: %w", err), killMarked(ctx, f.dir.id))
+	return errors.Join(fmt.Errorf("after shutdown: %w", err), localfleet.KillMarked(ctx, f.dir.id))
 }
 
 // process returns the named process. If there is none, the error lists the valid names.
-func (f *Fleet) process(name string) (*process, error) {
+func (f *Fleet) process(name string) (*localfleet.Service, error) {
 	names := make([]string, 0, len(f.processes))
 	for _, p := range f.processes {
-		if p.name == name {
+		if p.Name == name {
 			return p, nil
 		}
-		names = append(names, p.name)
+		names = append(names, p.Name)
 	}
 	return nil, fleet.NewError(fleet.ErrNotFound, "name", "no process %q in this fleet: use one of %v", name, names)
 }
@@ -221,7 +217,7 @@ func (f *Fleet) start(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := p.start(); err != nil {
+	if err := p.Start(); err != nil {
 		return err
 	}
 	if name != "pebble" {
@@ -229,8 +225,8 @@ func (f *Fleet) start(ctx context.Context, name string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	return poll(ctx, 50*time.Millisecond, func(ctx context.Context) error {
-		return fetchRoots(ctx, f.layout.acmeRoots(), f.dir.pebbleFiles().ca, f.acmeRootsFile())
+	return localfleet.Poll(ctx, 50*time.Millisecond, func(ctx context.Context) error {
+		return f.pebble().FetchRoot(ctx, f.acmeRootsFile())
 	})
 }
 
@@ -239,35 +235,24 @@ func (f *Fleet) kill(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return p.kill(ctx)
+	return p.Kill(ctx)
 }
 
 // checkCrashes returns an error for the first process that exited unexpectedly.
 func (f *Fleet) checkCrashes() error {
 	for _, p := range f.processes {
-		if s := p.status(); s.State == Crashed {
-			return fleet.NewError(fleet.ErrUnavailable, "process", "%s exited unexpectedly: %s", p.name, s.Exit)
+		if s := p.Status(); s.State == localfleet.Crashed {
+			return fleet.NewError(fleet.ErrUnavailable, "process", "%s exited unexpectedly: %s", p.Name, s.Exit)
 		}
 	}
 	return nil
 }
 
-// runTool runs a setup command to completion and appends its standard error to the named process's log.
+// runTool runs a setup command to completion and appends its standard error to the named process's log. It
+// discards standard output, because init prints the operator token.
 func (f *Fleet) runTool(ctx context.Context, name, bin string, args ...string) error {
-	p := f.newProcess(name, f.binary(bin), args, nil)
-	p.quiet = true // init prints the operator token
-	if err := p.start(); err != nil {
-		return err
-	}
-	select {
-	case <-p.exited:
-	case <-ctx.Done():
-		return errors.Join(fmt.Errorf("%s %s: %w", bin, args[0], ctx.Err()), p.kill(context.WithoutCancel(ctx)))
-	}
-	if s := p.status(); s.Exit != "" {
-		return fmt.Errorf("%s %s failed: %s", bin, args[0], s.Exit)
-	}
-	return nil
+	_, err := localfleet.Run(ctx, f.command(name, f.binary(bin), args))
+	return err
 }
 
 // Interrupted reports whether err was caused only by cancellation, such as Ctrl-C.
@@ -280,5 +265,5 @@ func (f *Fleet) pid(name string) int {
 	if err != nil {
 		return 0
 	}
-	return p.status().PID
+	return p.Status().PID
 }

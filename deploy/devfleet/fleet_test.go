@@ -3,16 +3,11 @@ package devfleet_test
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,8 +18,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
+
+var eventually = testenv.Poller{Timeout: 10 * time.Second, Interval: 5 * time.Millisecond}.EventuallySucceeds
 
 func TestUp_RejectsInvalidOptions(t *testing.T) {
 	for _, o := range []devfleet.Options{{Members: 0, Nodes: 1}, {Members: 8, Nodes: 1}, {Members: 1, Nodes: 0}, {Members: 1, Nodes: 51}, {Members: 1, Nodes: 1, Block: 256}, {Members: 1, Nodes: 1, Block: -1}} {
@@ -104,7 +103,7 @@ func TestWorkdir_WipesKilledFleet(t *testing.T) {
 		t.Fatal(err)
 	}
 	orphan := exec.CommandContext(t.Context(), "sleep", "60")
-	orphan.Env = []string{devfleet.EnvID + "=" + id}
+	orphan.Env = []string{localfleet.EnvID + "=" + id}
 	if err := orphan.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +205,7 @@ func newControlledFleet(t *testing.T) (string, devfleet.Control) {
 	// Exceed the maximum length of a Unix socket path.
 	dir := filepath.Join(t.TempDir(), strings.Repeat("d", 120))
 	f, closeDir, err := devfleet.NewTestFleet(t.Context(), dir, &bytes.Buffer{},
-		devfleet.NewTestProcess("m1", "", nil, sleep, "60"), devfleet.NewTestProcess("n1", "", nil, sleep, "60"))
+		devfleet.NewTestProcess("m1", sleep, "60"), devfleet.NewTestProcess("n1", sleep, "60"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +220,7 @@ func newControlledFleet(t *testing.T) (string, devfleet.Control) {
 		}
 	})
 	c := devfleet.Control{Dir: dir}
-	eventually(t, func() error { _, err := c.Status(t.Context()); return err })
+	eventually(t, "the control socket responds", func() error { _, err := c.Status(t.Context()); return err })
 	return dir, c
 }
 
@@ -250,7 +249,7 @@ func TestControl_ProcessOperations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(ps) != 2 || ps[0].State != devfleet.Running || ps[0].PID == 0 || ps[1].State != devfleet.Stopped {
+	if len(ps) != 2 || ps[0].State != localfleet.Running || ps[0].PID == 0 || ps[1].State != localfleet.Stopped {
 		t.Errorf("status: %+v", ps)
 	}
 }
@@ -264,7 +263,7 @@ func TestControl_SetRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (devfleet.Record{Name: "a.example", Type: "A", Value: "192.0.2.1"}); len(rs) == 0 || rs[0] != want {
+	if want := (localfleet.Record{Name: "a.example", Type: "A", Value: "192.0.2.1"}); len(rs) == 0 || rs[0] != want {
 		t.Errorf("records: %+v", rs)
 	}
 	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: "a.example", Type: "A", Values: []string{"x"}}); !errors.Is(err, fleet.ErrInvalid) {
@@ -302,7 +301,7 @@ func TestLogs_UnknownProcess(t *testing.T) {
 func TestDemo_StopsAtFirstFailure(t *testing.T) {
 	var out bytes.Buffer
 	dir := filepath.Join(t.TempDir(), "fleet")
-	f, closeDir, err := devfleet.NewTestFleet(t.Context(), dir, &out, devfleet.NewTestProcess("m1", "", nil, "/bin/sh", "-c", "true"))
+	f, closeDir, err := devfleet.NewTestFleet(t.Context(), dir, &out, devfleet.NewTestProcess("m1", "/bin/sh", "-c", "true"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -335,45 +334,5 @@ func TestDemo_StopsAtFirstFailure(t *testing.T) {
 		if strings.Contains(got, unwanted) {
 			t.Errorf("unexpected %q in output:\n%s", unwanted, got)
 		}
-	}
-}
-
-func TestPebble_CertificateAndRoots(t *testing.T) {
-	dir := t.TempDir()
-	ca, cert, key, err := devfleet.PreparePebble(dir, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	pair, err := tls.LoadX509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	caPEM, err := os.ReadFile(ca)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(caPEM)
-	if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: pool, DNSName: "127.0.3.3"}); err != nil {
-		t.Error(err)
-	}
-
-	srv := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(caPEM) }))
-	defer srv.Close()
-	own := filepath.Join(dir, "own.pem")
-	if err := os.WriteFile(own, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw}), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	roots := filepath.Join(dir, "roots.pem")
-	for range 2 {
-		if err := devfleet.FetchRoots(t.Context(), srv.URL, own, roots); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if b, err := os.ReadFile(roots); err != nil || strings.Count(string(b), "BEGIN CERTIFICATE") != 2 {
-		t.Errorf("roots: %q, %v", b, err)
-	}
-	if err := devfleet.FetchRoots(t.Context(), srv.URL, ca, roots); err == nil {
-		t.Error("trusted a server with a certificate from another CA")
 	}
 }

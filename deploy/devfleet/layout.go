@@ -1,33 +1,20 @@
 package devfleet
 
 import (
+	"context"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // Zone is the edge zone of every dev fleet.
 const Zone fleet.HostName = "edge.example"
-
-// Processes of the same kind use the same ports and differ only in IP address.
-const (
-	portAPI         = 8440
-	portRaft        = 8441
-	portNATS        = 8442
-	portNATSRoute   = 8443
-	portDNS         = 8053
-	portAdmin       = 8444
-	portHTTPS       = 8443
-	portHTTP        = 8080
-	portOrigin      = 8090
-	portACME        = 14000
-	portACMEControl = 15000
-)
 
 // The third octet of an address identifies the kind of process.
 const (
@@ -40,7 +27,7 @@ const (
 type Options struct {
 	// Dir holds the fleet's data, configuration, logs and control socket. The default is .devfleet.
 	Dir string
-	// Binaries is the directory containing controlplane, edgesupervisor, edgenode, fleetctl and pebble. The default is
+	// Binaries is the directory containing controlplane, edgesupervisor, edgenode and fleetctl. The default is
 	// the directory of this executable.
 	Binaries string
 	// Members is the number of control plane members (1 to 7), and Nodes the number of edge nodes (1 to 50).
@@ -99,7 +86,7 @@ func (o Options) validate() error {
 	case o.Block < 0 || o.Block > 255:
 		return fleet.Invalid("address-block", "--address-block %d: must be between 0 and 255 (the x in 127.x.y.z)", o.Block)
 	}
-	for _, b := range []string{binControlPlane, binSupervisor, binNode, binPebble, binFleetctl} {
+	for _, b := range []string{binControlPlane, binSupervisor, binNode, binFleetctl} {
 		if _, err := os.Stat(filepath.Join(o.Binaries, b)); err != nil {
 			return fleet.NewError(fleet.ErrNotFound, "binaries", "%s not found in %s: run 'make build' and start bin/devfleet", b, o.Binaries)
 		}
@@ -112,7 +99,6 @@ const (
 	binControlPlane = "controlplane"
 	binSupervisor   = "edgesupervisor"
 	binNode         = "edgenode"
-	binPebble       = "pebble"
 	binFleetctl     = "fleetctl"
 )
 
@@ -122,48 +108,52 @@ type layout struct{ block, members, nodes int }
 func (l layout) ip(kind, n int) string { return fmt.Sprintf("127.%d.%d.%d", l.block, kind, n) }
 func (l layout) member(i int) string   { return l.ip(octetMembers, i) }
 func (l layout) node(i int) string     { return l.ip(octetNodes, i) }
-func (l layout) customerDNS() string   { return hostPort(l.ip(octetOthers, 1), portDNS) }
-func (l layout) origin() string        { return hostPort(l.ip(octetOthers, 2), portOrigin) }
-func (l layout) pebbleIP() string      { return l.ip(octetOthers, 3) }
-func (l layout) acmeDirectory() string { return "https://" + hostPort(l.pebbleIP(), portACME) + "/dir" }
-func (l layout) acmeRoots() string {
-	return "https://" + hostPort(l.pebbleIP(), portACMEControl) + "/roots/0"
+func (l layout) customerDNS() string {
+	return localfleet.HostPort(l.ip(octetOthers, 1), localfleet.PortDNS)
 }
+
+func (l layout) origin() string {
+	return localfleet.HostPort(l.ip(octetOthers, 2), localfleet.PortOrigin)
+}
+func (l layout) pebbleIP() string          { return l.ip(octetOthers, 3) }
 func memberName(i int) string              { return "m" + strconv.Itoa(i) }
 func nodeName(i int) string                { return "n" + strconv.Itoa(i) }
-func hostPort(ip string, port int) string  { return net.JoinHostPort(ip, strconv.Itoa(port)) }
 func (l layout) allMembers(p int) []string { return addresses(l.members, l.member, p) }
 
 func addresses(n int, ip func(int) string, port int) []string {
 	as := make([]string, 0, n)
 	for i := 1; i <= n; i++ {
-		as = append(as, hostPort(ip(i), port))
+		as = append(as, localfleet.HostPort(ip(i), port))
 	}
 	return as
 }
 
-// listener is an address that a process of the fleet will bind.
-type listener struct{ network, address string }
-
 // listeners returns all addresses of the fleet, so that conflicts can be reported before anything starts.
-func (l layout) listeners() []listener {
-	ls := []listener{
-		{"udp", l.customerDNS()},
-		{"tcp", l.customerDNS()},
-		{"tcp", l.origin()},
-		{"tcp", hostPort(l.pebbleIP(), portACME)},
-		{"tcp", hostPort(l.pebbleIP(), portACMEControl)},
+func (l layout) listeners() []localfleet.Listener {
+	ls := []localfleet.Listener{
+		{Network: "udp", Address: l.customerDNS()},
+		{Network: "tcp", Address: l.customerDNS()},
+		{Network: "tcp", Address: l.origin()},
 	}
+	ls = append(ls, localfleet.TCPListeners(l.pebbleIP(), localfleet.PortACME, localfleet.PortACMEManagement)...)
 	for i := 1; i <= l.members; i++ {
-		for _, p := range []int{portAPI, portRaft, portNATS, portNATSRoute, portDNS, portAdmin} {
-			ls = append(ls, listener{"tcp", hostPort(l.member(i), p)})
-		}
-		ls = append(ls, listener{"udp", hostPort(l.member(i), portDNS)})
+		ls = append(ls, localfleet.TCPListeners(l.member(i), localfleet.PortAPI, localfleet.PortRaft, localfleet.PortNATS,
+			localfleet.PortNATSRoute, localfleet.PortDNS, localfleet.PortAdmin)...)
+		ls = append(ls, localfleet.Listener{Network: "udp", Address: localfleet.HostPort(l.member(i), localfleet.PortDNS)})
 	}
 	for i := 1; i <= l.nodes; i++ {
-		for _, p := range []int{portHTTPS, portHTTP, portAdmin} {
-			ls = append(ls, listener{"tcp", hostPort(l.node(i), p)})
-		}
+		ls = append(ls, localfleet.TCPListeners(l.node(i), localfleet.PortHTTPS, localfleet.PortHTTP, localfleet.PortAdmin)...)
 	}
 	return ls
+}
+
+// checkPorts verifies that every address can be bound. The error lists each busy address and its owner.
+func checkPorts(ctx context.Context, ls []localfleet.Listener) error {
+	busy, err := localfleet.BusyAddresses(ctx, ls)
+	if err != nil || len(busy) == 0 {
+		return err
+	}
+	return fleet.NewError(fleet.ErrConflict, "address", "%d required addresses are already in use:\n"+
+		"  %s\n"+
+		"stop the processes that use them, or choose other addresses with --address-block N (1 to 255)", len(busy), strings.Join(busy, "\n  "))
 }

@@ -5,14 +5,14 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"time"
 
-	"golang.org/x/net/websocket"
+	"github.com/coder/websocket"
+
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 )
 
 // Receipt is the demo origin's response to an upload.
@@ -47,17 +47,23 @@ func OriginHandler() http.Handler {
 	mux.HandleFunc("GET /headers", func(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, http.StatusOK, r.Header)
 	})
-	// Unlike websocket.Handler, websocket.Server does not require an Origin header.
-	mux.Handle("GET /ws", websocket.Server{Handler: func(c *websocket.Conn) {
-		c.MaxPayloadBytes = echoLimit
-		for {
-			var msg string
-			if websocket.Message.Receive(c, &msg) != nil || websocket.Message.Send(c, msg) != nil {
-				return
-			}
-		}
-	}})
+	mux.HandleFunc("GET /ws", handleWebSocket)
 	return mux
+}
+
+func handleWebSocket(w http.ResponseWriter, r *http.Request) {
+	conn, err := websocket.Accept(w, r, &websocket.AcceptOptions{OriginPatterns: []string{"*"}})
+	if err != nil {
+		return // Accept has responded
+	}
+	defer func() { _ = conn.CloseNow() }()
+	conn.SetReadLimit(echoLimit)
+	for {
+		kind, message, err := conn.Read(r.Context())
+		if err != nil || conn.Write(r.Context(), kind, message) != nil {
+			return
+		}
+	}
 }
 
 func handleUpload(w http.ResponseWriter, r *http.Request) {
@@ -83,25 +89,5 @@ func RunOrigin(ctx context.Context, addr string) error {
 	if err != nil {
 		return fmt.Errorf("origin: %w", err)
 	}
-	return serveHTTP(ctx, l, OriginHandler())
-}
-
-// serveHTTP serves h until ctx is canceled, then gives in-flight requests one second to finish.
-func serveHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
-	srv := &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second}
-	stopped := make(chan error, 1)
-	stop := context.AfterFunc(ctx, func() {
-		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-		defer cancel()
-		if srv.Shutdown(grace) != nil {
-			stopped <- srv.Close()
-			return
-		}
-		stopped <- nil
-	})
-	defer stop()
-	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve: %w", err)
-	}
-	return <-stopped
+	return localfleet.ServeHTTP(ctx, l, OriginHandler())
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -55,7 +56,7 @@ func openWorkdir(ctx context.Context, path string, out io.Writer) (*workdir, err
 	w := &workdir{path: path, id: rand.Text(), lock: lock}
 	if len(entries) > 0 {
 		_, _ = fmt.Fprintf(out, "wiping %s (left over from a previous run)\n", path)
-		if err := killMarked(ctx, strings.TrimSpace(string(old))); err != nil {
+		if err := localfleet.KillMarked(ctx, strings.TrimSpace(string(old))); err != nil {
 			return nil, errors.Join(err, w.Close())
 		}
 		if err := w.wipe(); err != nil {

@@ -36,8 +36,7 @@ func buildAndRun(m *testing.M) (code int, err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(binaries)) }()
 	err = compile(context.Background(), binaries, "../../controlplane/cmd/controlplane", "../../controlplane/cmd/fleetctl",
-		"../../edgenode/cmd/edgenode", "../../edgenode/cmd/edgesupervisor", "../cmd/devfleet", "../../loadtest/cmd/badnode",
-		"github.com/letsencrypt/pebble/v2/cmd/pebble")
+		"../../edgenode/cmd/edgenode", "../../edgenode/cmd/edgesupervisor", "../cmd/devfleet", "../../loadtest/cmd/badnode")
 	if err != nil {
 		return 1, err
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -31,7 +31,7 @@ type EdgeNode struct {
 func (p *Processes) Enroll(ctx context.Context, id fleet.NodeID) (EdgeNode, error) {
 	n := EdgeNode{Tenant: fleet.TenantID("tenant-of-" + id)}
 	for _, m := range p.members {
-		n.Buses = append(n.Buses, "tls://"+net.JoinHostPort(m.listenIP, portNATS))
+		n.Buses = append(n.Buses, "tls://"+localfleet.HostPort(m.listenIP, localfleet.PortNATS))
 	}
 	var created apiv1.JoinTokenCreated
 	key, err := mtls.NewKey()

@@ -10,9 +10,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/edgefleet/edgefleet/deploy/faulttest"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -124,7 +124,7 @@ func (a *attackedNode) checkDelivery(t *testing.T, c *faulttest.Processes) {
 	a.stop()
 	start, before := time.Now(), a.ledger()
 	var all spool.Ledger
-	err := harness.Until(t.Context(), deliveryTimeout, 50*time.Millisecond, func(context.Context) error {
+	err := localfleet.Until(t.Context(), deliveryTimeout, 50*time.Millisecond, func(context.Context) error {
 		all = a.ledger()
 		if all.Stored != all.Detected {
 			return fleet.NewError(fleet.ErrUnavailable, "spool", "of %d events, %d are stored by a majority, and %d are in the spool", all.Detected, all.Stored, all.Spooled)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,13 +22,8 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
-)
-
-// Member ports. Each member has a separate IP address.
-const (
-	portAPI, portRaft, portNATS, portRoute, portAdmin, portDNS = "8440", "8441", "8442", "8443", "8444", "8453"
 )
 
 // diskMegabytes is the size of a member's tmpfs, enough for a few log segments and the JetStream streams.
@@ -45,7 +39,7 @@ type Processes struct {
 	// SmallDisks reports whether each member has a tmpfs that can be filled. Mounting requires root.
 	SmallDisks bool
 
-	env      *harness.Env
+	env      *localfleet.Env
 	binary   string
 	ids      []fleet.MemberID
 	members  map[fleet.MemberID]*realMember
@@ -69,7 +63,7 @@ type realMember struct {
 	config, data      string
 	// mu serializes starts and stops.
 	mu  sync.Mutex
-	run *harness.Process
+	run *localfleet.Process
 	// pid is a copy of run's pid that the proxies can read without taking mu.
 	pidMu sync.Mutex
 	pid   int
@@ -77,7 +71,7 @@ type realMember struct {
 
 // StartProcesses starts a control plane of three members. The first init and join attempts are killed at times chosen
 // by rng.
-func StartProcesses(ctx context.Context, env *harness.Env, rng *rand.Rand) (_ *Processes, err error) {
+func StartProcesses(ctx context.Context, env *localfleet.Env, rng *rand.Rand) (_ *Processes, err error) {
 	p := &Processes{
 		Net: NewNetwork(0), Ledger: NewLedger(), SmallDisks: true, env: env, members: map[fleet.MemberID]*realMember{}, injected: map[Fault]int{}, start: time.Now(),
 	}
@@ -122,12 +116,12 @@ func (p *Processes) add(ctx context.Context, id fleet.MemberID) error {
 	if m.proxyIP, err = p.env.AllocateIP(); err != nil {
 		return err
 	}
-	for _, port := range []string{portAPI, portRaft, portRoute} {
-		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(m.proxyIP, port))
+	for _, port := range []int{localfleet.PortAPI, localfleet.PortRaft, localfleet.PortNATSRoute} {
+		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", localfleet.HostPort(m.proxyIP, port))
 		if err != nil {
 			return fmt.Errorf("start proxy for %s: %w", id, err)
 		}
-		go proxy{net: p.Net, member: id, from: net.JoinHostPort(m.proxyIP, port), to: net.JoinHostPort(m.listenIP, port), memberByPID: p.memberByPID}.run(ctx, l)
+		go proxy{net: p.Net, member: id, from: localfleet.HostPort(m.proxyIP, port), to: localfleet.HostPort(m.listenIP, port), memberByPID: p.memberByPID}.run(ctx, l)
 	}
 	if err := os.Mkdir(m.data, 0o700); err != nil {
 		return fmt.Errorf("create data directory of %s: %w", id, err)
@@ -135,25 +129,11 @@ func (p *Processes) add(ctx context.Context, id fleet.MemberID) error {
 	if err := syscall.Mount("tmpfs", m.data, "tmpfs", 0, fmt.Sprintf("size=%dm,mode=0700", diskMegabytes)); err != nil {
 		p.SmallDisks = false
 	}
-	at := func(port string) string { return net.JoinHostPort(m.listenIP, port) }
-	m.config, err = p.env.WriteFile(string(id)+".yaml", fmt.Appendf(nil, `data_dir: %s
-member: %s
-cluster_zone: edge.example
-advertise: %s
-api_listen: %s
-raft_listen: %s
-nats_listen: %s
-nats_route_listen: %s
-dns_listen: %s
-admin_listen: %s
-kek_file: %s
-resolvers: ["%s"]
-raft_timeout: 500ms
-snapshot_bytes: 1048576
-audit_retain: 1000000
-log_level: warn
-`, m.data, id, m.proxyIP, at(portAPI), at(portRaft), at(portNATS), at(portRoute), at(portDNS), at(portAdmin), filepath.Join(p.env.Dir, "kek"), at(portDNS)))
-	if err != nil {
+	config := localfleet.NewMemberConfig(string(id), m.listenIP, "edge.example", m.data, filepath.Join(p.env.Dir, "kek"))
+	config.Advertise, config.LogLevel = m.proxyIP, "warn"
+	config.RaftTimeout, config.SnapshotBytes, config.AuditRetain = "500ms", 1<<20, 1_000_000
+	m.config = m.data + ".yaml"
+	if err := localfleet.WriteConfig(m.config, config); err != nil {
 		return err
 	}
 	p.ids, p.members[id] = append(p.ids, id), m
@@ -191,7 +171,7 @@ func (p *Processes) wipeData(m *realMember) error {
 
 // startAndKill starts a controlplane command and kills it after a random delay.
 func (p *Processes) startAndKill(ctx context.Context, rng *rand.Rand, args ...string) error {
-	run, err := p.env.Start(harness.Command{Name: "killed-" + args[0], Path: p.binary, Args: args})
+	run, err := p.env.Start(localfleet.Command{Name: "killed-" + args[0], Path: p.binary, Args: args})
 	if err != nil {
 		return err
 	}
@@ -222,12 +202,10 @@ func (p *Processes) initialize(ctx context.Context, rng *rand.Rand) error {
 	if p.recovery, err = readRecoveryKey(filepath.Join(m.data, "recovery.key")); err != nil {
 		return err
 	}
-	ca, err := os.ReadFile(filepath.Join(m.data, "api-ca.crt"))
+	pool, err := localfleet.LoadPool(filepath.Join(m.data, "api-ca.crt"))
 	if err != nil {
-		return fmt.Errorf("read API CA certificate: %w", err)
+		return err
 	}
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(ca)
 	p.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS13}, DialContext: p.dial}}
 	if err := p.up(ctx, m); err != nil {
 		return err
@@ -293,10 +271,10 @@ func (p *Processes) Dir() string { return p.env.Dir }
 func (p *Processes) up(ctx context.Context, m *realMember) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.run != nil && m.run.Alive() == nil {
+	if m.run != nil && m.run.Running() {
 		return nil
 	}
-	run, err := p.env.Start(harness.Command{Name: string(m.id), Path: p.binary, Args: []string{"run", "--config", m.config}})
+	run, err := p.env.Start(localfleet.Command{Name: string(m.id), Path: p.binary, Args: []string{"run", "--config", m.config}})
 	if err != nil {
 		return err
 	}
@@ -323,10 +301,7 @@ func (p *Processes) Dump() {
 	}
 	for _, id := range p.ids {
 		if run := p.members[id].run; run != nil {
-			select {
-			case <-run.Exited():
-			case <-time.After(settleTime):
-			}
+			run.WaitTimeout(settleTime)
 		}
 	}
 }
@@ -335,13 +310,13 @@ func (p *Processes) Dump() {
 func (p *Processes) signal(m *realMember, s syscall.Signal) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.run != nil && m.run.Alive() == nil {
-		_ = syscall.Kill(m.run.PID(), s) // fails only if the process has just exited
+	if m.run != nil {
+		_ = m.run.Signal(s) // a child of this process can always be signaled
 	}
 }
 
 func (p *Processes) await(ctx context.Context, condition string, try func(context.Context) error) error {
-	if err := harness.Until(ctx, processTimeout, 50*time.Millisecond, try); err != nil {
+	if err := localfleet.Until(ctx, processTimeout, 50*time.Millisecond, try); err != nil {
 		return fmt.Errorf("timed out waiting for %s: %w", condition, err)
 	}
 	return nil
@@ -367,7 +342,7 @@ func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, t
 
 // send sends a request with an already encoded body.
 func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q request, h http.Header, body []byte) (response, error) {
-	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+net.JoinHostPort(p.members[to].proxyIP, portAPI)+q.path, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+localfleet.HostPort(p.members[to].proxyIP, localfleet.PortAPI)+q.path, bytes.NewReader(body))
 	if err != nil {
 		return response{}, err
 	}
@@ -401,7 +376,8 @@ func (p *Processes) status(ctx context.Context, id fleet.MemberID) (s apiv1.Clus
 	if a.status != http.StatusOK {
 		return s, fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
 	}
-	return s, json.Unmarshal(a.body, &s)
+	err = json.Unmarshal(a.body, &s)
+	return s, err
 }
 
 // Close kills all members and unmounts their disks.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/deploy/faulttest"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
 var processes = flag.Int("processes", 12, "number of seeded histories to run against real processes")
@@ -72,7 +72,7 @@ func startProcesses(t *testing.T) *faulttest.Processes {
 	if err := testenv.Build(t.Context(), bin, "../../controlplane/cmd/controlplane"); err != nil {
 		t.Fatal(err)
 	}
-	env, err := harness.Open(harness.Options{Dir: t.TempDir(), Binaries: bin})
+	env, err := localfleet.Open(localfleet.Options{Dir: t.TempDir(), Binaries: bin})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
@@ -403,7 +403,7 @@ func (p *Processes) joinArgs(ctx context.Context, m *realMember) ([]string, erro
 	if err != nil {
 		return nil, fmt.Errorf("create join token for %s: %w", m.id, err)
 	}
-	return []string{"join", "--config", m.config, "--token", created.Secret, "--address", net.JoinHostPort(by.proxyIP, portAPI)}, nil
+	return []string{"join", "--config", m.config, "--token", created.Secret, "--address", localfleet.HostPort(by.proxyIP, localfleet.PortAPI)}, nil
 }
 
 // tryJoin runs one join into an empty directory. A failed join may still have registered the member, so it is then

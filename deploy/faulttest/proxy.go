@@ -2,14 +2,10 @@ package faulttest
 
 import (
 	"context"
-	"fmt"
 	"net"
-	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -40,7 +36,7 @@ func (p proxy) run(ctx context.Context, l net.Listener) {
 }
 
 func (p proxy) serve(ctx context.Context, c net.Conn) {
-	peer := p.memberByPID(peerPID(c))
+	peer := p.memberByPID(localfleet.PeerPID(c, "controlplane"))
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	if p.net.Transmit(dialCtx, peer, p.member) != nil || p.net.Transmit(dialCtx, p.member, peer) != nil {
@@ -58,58 +54,4 @@ func (p proxy) serve(ctx context.Context, c net.Conn) {
 	defer stop()
 	go p.net.relay(relayCtx, pair{p.member, peer}, b, a)
 	p.net.relay(relayCtx, pair{peer, p.member}, a, b)
-}
-
-// peerPID returns the pid of the local process at the other end of c, or 0 if it is not found.
-func peerPID(c net.Conn) int {
-	_, port, err := net.SplitHostPort(c.RemoteAddr().String())
-	if err != nil {
-		return 0
-	}
-	number, err := strconv.Atoi(port)
-	if err != nil {
-		return 0
-	}
-	_, localPort, err := net.SplitHostPort(c.LocalAddr().String())
-	if err != nil {
-		return 0
-	}
-	local, err := strconv.Atoi(localPort)
-	if err != nil {
-		return 0
-	}
-	ip := c.LocalAddr().(*net.TCPAddr).IP.To4() //nolint:forcetypeassert // proxies listen on TCP
-	procAddr := fmt.Sprintf("%02X%02X%02X%02X:%04X", ip[3], ip[2], ip[1], ip[0], local)
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		b, err := os.ReadFile(table)
-		if err != nil {
-			continue
-		}
-		for line := range strings.Lines(string(b)) {
-			f := strings.Fields(line)
-			if len(f) > 9 && strings.HasSuffix(f[1], fmt.Sprintf(":%04X", number)) && strings.HasSuffix(f[2], procAddr) {
-				return socketOwner(f[9])
-			}
-		}
-	}
-	return 0
-}
-
-// socketOwner returns the pid of the controlplane process that has the socket open, or 0.
-func socketOwner(inode string) int {
-	links, _ := filepath.Glob("/proc/[0-9]*/exe") // the pattern is valid
-	for _, link := range links {
-		exe, err := os.Readlink(link)
-		if err != nil || filepath.Base(exe) != "controlplane" {
-			continue
-		}
-		fds, _ := filepath.Glob(filepath.Dir(link) + "/fd/*") // the pattern is valid
-		for _, fd := range fds {
-			if to, err := os.Readlink(fd); err == nil && to == "socket:["+inode+"]" {
-				pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(link))) // /proc directories that start with a digit are pids
-				return pid
-			}
-		}
-	}
-	return 0
 }

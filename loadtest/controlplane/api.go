@@ -11,8 +11,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -60,11 +61,11 @@ func (r *run) cluster(ctx context.Context) error {
 
 // rawClient calls the API over plain HTTP requests, with one connection per worker and no retries.
 type rawClient struct {
-	cluster *harness.Members
+	cluster *localfleet.Members
 	clients []*http.Client
 }
 
-func newRawClient(c *harness.Members) (*rawClient, error) {
+func newRawClient(c *localfleet.Members) (*rawClient, error) {
 	w := &rawClient{cluster: c}
 	for range workers {
 		h, err := c.HTTPClient()
@@ -99,7 +100,7 @@ func (w *rawClient) prepare(ctx context.Context) error {
 }
 
 func (w *rawClient) create(ctx context.Context, n, i int) error {
-	return harness.Until(ctx, prepareTimeout, 100*time.Millisecond, func(ctx context.Context) error {
+	return localfleet.Until(ctx, prepareTimeout, 100*time.Millisecond, func(ctx context.Context) error {
 		err := w.do(ctx, n, w.cluster.All[0], http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":"load"}`, tenant(i)))
 		if errors.Is(err, fleet.ErrConflict) {
 			return nil // an earlier attempt succeeded
@@ -109,7 +110,7 @@ func (w *rawClient) create(ctx context.Context, n, i int) error {
 }
 
 // do sends a request and reads the whole response. Any status other than 2xx is an error.
-func (w *rawClient) do(ctx context.Context, n int, to *harness.Member, method, path, body string) error {
+func (w *rawClient) do(ctx context.Context, n int, to *localfleet.Member, method, path, body string) error {
 	req, err := http.NewRequestWithContext(ctx, method, to.URL()+path, bytes.NewReader([]byte(body)))
 	if err != nil {
 		return err
@@ -141,12 +142,12 @@ func (w *rawClient) do(ctx context.Context, n int, to *harness.Member, method, p
 }
 
 // write updates one of worker n's objects, so that writes never conflict.
-func (w *rawClient) write(ctx context.Context, n, i int, to *harness.Member) error {
+func (w *rawClient) write(ctx context.Context, n, i int, to *localfleet.Member) error {
 	return w.do(ctx, n, to, http.MethodPatch, "/v1/tenants/"+tenant(n+i*workers), fmt.Sprintf(`{"name":"load %d"}`, i))
 }
 
 // read reads an object linearizably.
-func (w *rawClient) read(ctx context.Context, n, i int, to *harness.Member) error {
+func (w *rawClient) read(ctx context.Context, n, i int, to *localfleet.Member) error {
 	return w.do(ctx, n, to, http.MethodGet, "/v1/tenants/"+tenant(n+i*workers), "")
 }
 
@@ -159,11 +160,11 @@ func (r *run) api(ctx context.Context, w *rawClient) error {
 	for _, l := range []struct {
 		name, unit string
 		etcd       float64
-		do         func(ctx context.Context, n, i int, to *harness.Member) error
+		do         func(ctx context.Context, n, i int, to *localfleet.Member) error
 	}{{"API writes", "1/s", r.etcdWrites, w.write}, {"API linearizable reads", "1/s", r.etcdReads, w.read}} {
 		r.env.Logf("%s", l.name)
 		waitProfiles := r.profile(ctx, w.cluster, l.name)
-		out, err := harness.Load{Workers: workers, Warm: r.warm(), For: r.measured(), Do: func(ctx context.Context, n, i int) error {
+		out, err := bench.Load{Workers: workers, Warm: r.warm(), For: r.measured(), Do: func(ctx context.Context, n, i int) error {
 			return l.do(ctx, n, i, leader)
 		}}.Run(ctx)
 		if err != nil {

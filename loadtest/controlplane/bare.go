@@ -9,7 +9,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/log"
 )
 
@@ -28,9 +29,9 @@ func (r *run) bare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	out := harness.Outcome{Count: resp.Count, Errors: resp.Errors, Seconds: resp.Seconds}
+	out := bench.Outcome{Count: resp.Count, Errors: resp.Errors, Seconds: resp.Seconds}
 	note := fmt.Sprintf("consensus.Node.Apply, %d workers inside the leader's process, %d B, 3 processes; p50 %.1f ms, p99 %.1f ms, max %.1f ms; %s",
-		workers, valueBytes, harness.Millis(resp.P50), harness.Millis(resp.P99), harness.Millis(resp.Max), versus(out.Rate(), r.etcdWrites))
+		workers, valueBytes, bench.Millis(resp.P50), bench.Millis(resp.P99), bench.Millis(resp.Max), versus(out.Rate(), r.etcdWrites))
 	if resp.Errors > 0 {
 		note += fmt.Sprintf("; %d errors (%s)", resp.Errors, resp.Error)
 	}
@@ -45,7 +46,7 @@ func (r *run) bare(ctx context.Context) error {
 
 // bareProcess is a member of the bare log, controlled through its standard input and output.
 type bareProcess struct {
-	*harness.Process
+	*localfleet.Process
 	in  *os.File
 	out *os.File
 	dec *json.Decoder
@@ -70,7 +71,7 @@ func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 	}
 	var ps []*bareProcess
 	for i, h := range hosts {
-		p, err := r.startPiped(harness.Command{Name: fmt.Sprintf("bare-b%d", i+1), Path: self, Args: []string{
+		p, err := r.startPiped(localfleet.Command{Name: fmt.Sprintf("bare-b%d", i+1), Path: self, Args: []string{
 			"member", "--dir", filepath.Join(r.env.Dir, "bare", fmt.Sprintf("b%d", i+1)), "--member", fmt.Sprintf("b%d", i+1),
 			"--bind", net.JoinHostPort(h, "8441"), "--ca", certs.CA, "--cert", certs.Cert, "--key", certs.Key,
 		}})
@@ -91,7 +92,7 @@ func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 }
 
 // startPiped starts a member with pipes attached to its standard input and output.
-func (r *run) startPiped(c harness.Command) (*bareProcess, error) {
+func (r *run) startPiped(c localfleet.Command) (*bareProcess, error) {
 	inR, inW, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("create pipe: %w", err)

@@ -16,8 +16,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -75,9 +76,9 @@ func (r *run) etcd(ctx context.Context) error {
 }
 
 type etcdCluster struct {
-	processes []*harness.Process
+	processes []*localfleet.Process
 	clients   []string
-	certs     harness.Certs
+	certs     localfleet.Certs
 }
 
 // startEtcd starts three etcd members and waits for a leader.
@@ -100,7 +101,7 @@ func (r *run) startEtcd(ctx context.Context, path string) (*etcdCluster, error) 
 	for i, h := range hosts {
 		name := fmt.Sprintf("e%d", i+1)
 		peer := "https://" + net.JoinHostPort(h, "2380")
-		p, err := r.env.Start(harness.Command{Name: "etcd-" + name, Path: path, Args: []string{
+		p, err := r.env.Start(localfleet.Command{Name: "etcd-" + name, Path: path, Args: []string{
 			"--name", name, "--data-dir", filepath.Join(r.env.Dir, "etcd", name),
 			"--listen-client-urls", c.clients[i], "--advertise-client-urls", c.clients[i],
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
@@ -119,7 +120,7 @@ func (r *run) startEtcd(ctx context.Context, path string) (*etcdCluster, error) 
 
 // findLeader waits for a leader and points the clients only at it, matching the Edgefleet measurement.
 func (c *etcdCluster) findLeader(ctx context.Context) error {
-	return harness.Until(ctx, etcdStartTimeout, 100*time.Millisecond, func(ctx context.Context) error {
+	return localfleet.Until(ctx, etcdStartTimeout, 100*time.Millisecond, func(ctx context.Context) error {
 		for i, p := range c.processes {
 			if err := p.Alive(); err != nil {
 				return err
@@ -164,7 +165,7 @@ func (o etcdOutcome) rate() float64 {
 
 // String summarizes latencies and errors.
 func (o etcdOutcome) String() string {
-	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", harness.Millis(o.P50), harness.Millis(o.P99), harness.Millis(o.Max))
+	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", bench.Millis(o.P50), bench.Millis(o.P99), bench.Millis(o.Max))
 	if o.Errors > 0 {
 		s += fmt.Sprintf(", %d errors (%s)", o.Errors, o.FirstError)
 	}

@@ -6,7 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -18,8 +19,8 @@ const retryDelay = 2 * time.Millisecond
 
 // failover repeatedly kills the leader with SIGKILL and measures the time until the next acknowledged write.
 func (r *run) failover(ctx context.Context, w *rawClient) error {
-	rounds := harness.Pick(r.env, 50, 4, 1)
-	var durations harness.Samples
+	rounds := bench.Pick(r.env, 50, 4, 1)
+	var durations bench.Samples
 	for i := range rounds {
 		leader, err := w.cluster.Leader(ctx)
 		if err != nil {
@@ -30,7 +31,7 @@ func (r *run) failover(ctx context.Context, w *rawClient) error {
 			return err
 		}
 		durations = append(durations, d)
-		r.env.Logf("failover %d of %d: %.0f ms", i+1, rounds, harness.Millis(d))
+		r.env.Logf("failover %d of %d: %.0f ms", i+1, rounds, bench.Millis(d))
 		if err := leader.Start(ctx); err != nil {
 			return err
 		}
@@ -48,7 +49,7 @@ func (r *run) failover(ctx context.Context, w *rawClient) error {
 // killLeader kills the leader and returns the time until a write is acknowledged. One client per remaining member
 // writes continuously. A member queues a write until there is a leader, but fails it if it was already forwarded to the
 // dead leader.
-func (r *run) killLeader(ctx context.Context, w *rawClient, leader *harness.Member, round int) (time.Duration, error) {
+func (r *run) killLeader(ctx context.Context, w *rawClient, leader *localfleet.Member, round int) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	others := w.cluster.Others(leader)

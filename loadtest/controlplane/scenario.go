@@ -14,7 +14,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -40,7 +41,7 @@ const (
 
 // run is one run of the scenario.
 type run struct {
-	env *harness.Env
+	env *bench.Env
 	rep *report.Report
 	// etcdWrites and etcdReads are etcd's operations per second, or 0 if etcd was not measured.
 	etcdWrites, etcdReads float64
@@ -48,7 +49,7 @@ type run struct {
 
 // Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
 // scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	steps := []struct {
 		part string
@@ -67,11 +68,11 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 
 // warm and measured return the warm-up and measurement durations of one load.
 func (r *run) warm() time.Duration {
-	return harness.Pick(r.env, 2*time.Second, 500*time.Millisecond, 100*time.Millisecond)
+	return bench.Pick(r.env, 2*time.Second, 500*time.Millisecond, 100*time.Millisecond)
 }
 
 func (r *run) measured() time.Duration {
-	return harness.Pick(r.env, 10*time.Second, 2*time.Second, 300*time.Millisecond)
+	return bench.Pick(r.env, 10*time.Second, 2*time.Second, 300*time.Millisecond)
 }
 
 // fractionOf returns a lower bound that is a fraction of etcd's rate, or no bound if etcd was not measured.
@@ -91,8 +92,8 @@ func versus(rate, etcd float64) string {
 }
 
 // latencies formats the latency quantiles and errors of a load.
-func latencies(o harness.Outcome) string {
-	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", harness.Millis(o.Latencies.Quantile(0.5)), harness.Millis(o.Latencies.Quantile(0.99)), harness.Millis(o.Latencies.Max()))
+func latencies(o bench.Outcome) string {
+	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", bench.Millis(o.Latencies.Quantile(0.5)), bench.Millis(o.Latencies.Quantile(0.99)), bench.Millis(o.Latencies.Max()))
 	if o.Errors > 0 {
 		s += fmt.Sprintf(", %d errors (%v)", o.Errors, o.FirstError)
 	}
@@ -100,6 +101,6 @@ func latencies(o harness.Outcome) string {
 }
 
 // profile collects CPU profiles of the members during a load, if enabled. The returned function waits for them.
-func (r *run) profile(ctx context.Context, c *harness.Members, name string) (wait func() error) {
+func (r *run) profile(ctx context.Context, c *localfleet.Members, name string) (wait func() error) {
 	return r.env.TakeProfiles(ctx, name, r.warm()+r.measured(), c.All, nil)
 }

@@ -10,20 +10,21 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
 // state measures the cost of a large state: restore time and write stalls during snapshots.
 func (r *run) state(ctx context.Context) error {
-	n := harness.Pick(r.env, 1_000_000, 50_000, 5_000)
+	n := bench.Pick(r.env, 1_000_000, 50_000, 5_000)
 	r.env.Logf("seeding %d objects", n)
 	c, err := r.env.NewMembers(ctx, "state")
 	if err != nil {
 		return err
 	}
-	if err := c.All[0].Seed(ctx, func(s *state.Store) error { fill(s, n); return nil }); err != nil {
+	if err := r.env.Seed(ctx, c.All[0], func(s *state.Store) error { fill(s, n); return nil }); err != nil {
 		return err
 	}
 	r.env.Logf("restore")
@@ -61,7 +62,7 @@ func (r *run) state(ctx context.Context) error {
 }
 
 // checkSeeded verifies that every member has the first seeded host.
-func checkSeeded(ctx context.Context, c *harness.Members) error {
+func checkSeeded(ctx context.Context, c *localfleet.Members) error {
 	w, err := newRawClient(c)
 	if err != nil {
 		return err
@@ -144,7 +145,7 @@ func (w *snapshotTimes) hasBaseline() bool {
 
 // snapshots writes until the leader has taken a snapshot, then compares write latency during the snapshot with an
 // equally long period without snapshots.
-func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
+func (r *run) snapshots(ctx context.Context, c *localfleet.Members) error {
 	w, err := newRawClient(c)
 	if err != nil {
 		return err
@@ -202,7 +203,7 @@ func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
 func (r *run) compare(name string, writes []span, seen snapshotTimes) {
 	quiet := lastSpans(seen.quiet, seen.leader.length())
 	within := func(s span, of []span) bool { return slices.ContainsFunc(of, s.overlaps) }
-	var in, out harness.Samples
+	var in, out bench.Samples
 	for _, s := range writes {
 		switch {
 		case s.overlaps(seen.leader):
@@ -213,10 +214,10 @@ func (r *run) compare(name string, writes []span, seen snapshotTimes) {
 	}
 	in.Sorted()
 	out.Sorted()
-	format := func(s harness.Samples) string {
-		return fmt.Sprintf("%d writes, p50 %.1f ms, p99 %.1f ms, worst %.1f ms", len(s), harness.Millis(s.Quantile(0.5)), harness.Millis(s.Quantile(0.99)), harness.Millis(s.Max()))
+	format := func(s bench.Samples) string {
+		return fmt.Sprintf("%d writes, p50 %.1f ms, p99 %.1f ms, worst %.1f ms", len(s), bench.Millis(s.Quantile(0.5)), bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
 	}
-	r.rep.Add(name, max(0, harness.Millis(in.Max()-out.Max())), "ms", report.AtMost(50),
+	r.rep.Add(name, max(0, bench.Millis(in.Max()-out.Max())), "ms", report.AtMost(50),
 		fmt.Sprintf("worst write during the leader's snapshot (%.1f s: %s) minus the worst write in an equal time "+
 			"without snapshots (%s); %d snapshots in total",
 			seen.leader.length().Seconds(), format(in), format(out), seen.taken))
@@ -237,7 +238,7 @@ func lastSpans(ss []span, length time.Duration) (out []span) {
 
 // watchSnapshots polls all members until the leader has taken a snapshot and an equal quiet time has passed. Raft
 // writes a snapshot to a directory with the suffix .tmp and then renames it.
-func watchSnapshots(ctx context.Context, all []*harness.Member, leader *harness.Member) (snapshotTimes, error) {
+func watchSnapshots(ctx context.Context, all []*localfleet.Member, leader *localfleet.Member) (snapshotTimes, error) {
 	var w snapshotTimes
 	since := make([]time.Time, len(all)) // start of each member's current snapshot
 	tick := time.NewTicker(snapshotTick)

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -21,7 +21,7 @@ const (
 // transfer measures the longest gap between acknowledged writes during a planned leadership transfer, while clients
 // write through every member. No write may fail, and clients do not retry.
 func (r *run) transfer(ctx context.Context, w *rawClient) error {
-	rounds := harness.Pick(r.env, 30, 5, 1)
+	rounds := bench.Pick(r.env, 30, 5, 1)
 	r.env.Logf("planned transfers")
 	if err := w.transferLeadership(ctx); err != nil {
 		r.rep.Fail("planned transfer", "ms", "leadership transfer failed: "+err.Error())
@@ -41,7 +41,7 @@ func (r *run) transfer(ctx context.Context, w *rawClient) error {
 			}
 		})
 	}
-	var gaps harness.Samples
+	var gaps bench.Samples
 	var failed error
 	for range rounds {
 		pauseFor(run, transferSettle)
@@ -63,8 +63,8 @@ func (r *run) transfer(ctx context.Context, w *rawClient) error {
 	}
 	gaps.Sorted()
 	note := fmt.Sprintf("longest gap between acknowledged writes around a transfer; %d transfers, %d clients writing through all members", rounds, transferClients)
-	r.rep.Add("planned transfer median", harness.Millis(gaps.Quantile(0.5)), "ms", report.AtMost(50), note)
-	r.rep.Add("planned transfer worst", harness.Millis(gaps.Max()), "ms", report.AtMost(250), note)
+	r.rep.Add("planned transfer median", bench.Millis(gaps.Quantile(0.5)), "ms", report.AtMost(50), note)
+	r.rep.Add("planned transfer worst", bench.Millis(gaps.Max()), "ms", report.AtMost(250), note)
 	note = fmt.Sprintf("of %d writes, without retries", len(acks.times)+acks.errors)
 	if acks.first != nil {
 		note += "; first error: " + acks.first.Error()

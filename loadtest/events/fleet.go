@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -34,7 +34,7 @@ func (r *run) fleet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	nodes, err := c.Simulate(ctx, 1, func(o *session.Options) { o.OnAck = s.Ack })
+	nodes, err := r.env.Simulate(ctx, c, 1, func(o *session.Options) { o.OnAck = s.Ack })
 	if err != nil {
 		return errors.Join(err, s.Close())
 	}
@@ -48,10 +48,10 @@ func (r *run) fleet(ctx context.Context) error {
 	return errors.Join(err, <-done, <-done, s.Close(), c.Stop(ctx))
 }
 
-func (r *run) deliver(ctx context.Context, c *harness.Members, s *spool.Spool) error {
+func (r *run) deliver(ctx context.Context, c *localfleet.Members, s *spool.Spool) error {
 	stored := func() uint64 { _, n, _, _ := totals(s); return n }
 	s.Append(hit(0, time.Now().UTC()))
-	if err := harness.Until(ctx, drainTimeout, 10*time.Millisecond, func(context.Context) error { return checkStored(stored(), 1) }); err != nil {
+	if err := localfleet.Until(ctx, drainTimeout, 10*time.Millisecond, func(context.Context) error { return checkStored(stored(), 1) }); err != nil {
 		return err
 	}
 	loading, stop := context.WithTimeout(ctx, r.measured())
@@ -61,7 +61,7 @@ func (r *run) deliver(ctx context.Context, c *harness.Members, s *spool.Spool) e
 	sent := feed(loading, s, maxUnstored) + 1
 	majorityRate := float64(stored()) / time.Since(start).Seconds()
 	// The slowest member determines the rate, so wait until all members have all events.
-	if err := harness.Until(ctx, drainTimeout, 100*time.Millisecond, func(ctx context.Context) error { return checkLedgers(ctx, c, sent) }); err != nil {
+	if err := localfleet.Until(ctx, drainTimeout, 100*time.Millisecond, func(ctx context.Context) error { return checkLedgers(ctx, c, sent) }); err != nil {
 		r.rep.Fail("events from a node to three members", "/s", err.Error())
 		return nil
 	}
@@ -82,7 +82,7 @@ func checkStored(n, want uint64) error {
 }
 
 // checkLedgers returns nil if every member's ledger is balanced and has all events.
-func checkLedgers(ctx context.Context, c *harness.Members, want uint64) error {
+func checkLedgers(ctx context.Context, c *localfleet.Members, want uint64) error {
 	for _, m := range c.All {
 		cl, err := c.Client(m)
 		if err != nil {

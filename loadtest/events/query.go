@@ -15,7 +15,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/events"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -24,7 +24,7 @@ const days = 20
 
 // query measures page latency on a store with ten million events.
 func (r *run) query(ctx context.Context) error {
-	total := harness.Pick(r.env, 10_000_000, 1_000_000, 2_000)
+	total := bench.Pick(r.env, 10_000_000, 1_000_000, 2_000)
 	dir := filepath.Join(r.env.Dir, "query")
 	r.env.Logf("generating %d events", total)
 	if err := generate(ctx, dir, total/days); err != nil {
@@ -35,9 +35,9 @@ func (r *run) query(ctx context.Context) error {
 		return err
 	}
 	r.env.Logf("reading pages")
-	var latencies harness.Samples
+	var latencies bench.Samples
 	worst, slowest := time.Duration(0), ""
-	for i := range harness.Pick(r.env, 400, 200, 20) {
+	for i := range bench.Pick(r.env, 400, 200, 20) {
 		tenant := hit(i, time.Now()).Tenant
 		host := hit(i, time.Now()).Host
 		for name, q := range map[string]events.Query{
@@ -62,8 +62,8 @@ func (r *run) query(ctx context.Context) error {
 		}
 	}
 	latencies = latencies.Sorted()
-	r.rep.Add(fmt.Sprintf("page query over %d events: p99", total), harness.Millis(latencies.Quantile(0.99)), "ms", report.AtMost(20),
-		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and unfiltered; p50 %.1f ms, max %.1f ms (%s)", len(latencies), events.DefaultLimit, harness.Millis(latencies.Quantile(0.5)), harness.Millis(worst), slowest))
+	r.rep.Add(fmt.Sprintf("page query over %d events: p99", total), bench.Millis(latencies.Quantile(0.99)), "ms", report.AtMost(20),
+		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and unfiltered; p50 %.1f ms, max %.1f ms (%s)", len(latencies), events.DefaultLimit, bench.Millis(latencies.Quantile(0.5)), bench.Millis(worst), slowest))
 	return s.Close()
 }
 

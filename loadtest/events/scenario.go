@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -28,13 +28,13 @@ var Parts = []string{"spool", "sqlite", "postgres", "fleet", "query"}
 
 // run is one run of the scenario.
 type run struct {
-	env *harness.Env
+	env *bench.Env
 	rep *report.Report
 }
 
 // Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
 // scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for i, part := range []func(context.Context) error{r.spool, r.sqlite, r.postgres, r.fleet, r.query} {
 		if !e.Wants(Parts[i]) {
@@ -49,7 +49,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 
 // measured returns the duration of one load.
 func (r *run) measured() time.Duration {
-	return harness.Pick(r.env, 10*time.Second, 3*time.Second, 200*time.Millisecond)
+	return bench.Pick(r.env, 10*time.Second, 3*time.Second, 200*time.Millisecond)
 }
 
 // Events are spread over this many tenants and hosts per tenant.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/events"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -82,7 +82,7 @@ func (r *run) postgres(ctx context.Context) error {
 		return err
 	}
 	path, args = as("postgres", "-D", data, "-p", strconv.Itoa(port), "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=", "-c", "shared_buffers=256MB", "-c", "max_wal_size=4GB")
-	server, err := r.env.Start(harness.Command{Name: "postgres", Path: path, Args: args})
+	server, err := r.env.Start(localfleet.Command{Name: "postgres", Path: path, Args: args})
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (r *run) postgres(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = harness.Until(ctx, time.Minute, 100*time.Millisecond, func(ctx context.Context) error { return s.Put(ctx, nil) })
+	err = localfleet.Until(ctx, time.Minute, 100*time.Millisecond, func(ctx context.Context) error { return s.Put(ctx, nil) })
 	if err := s.Close(); err != nil {
 		return err
 	}

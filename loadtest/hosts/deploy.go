@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -28,9 +29,9 @@ func (r *run) deploy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n, certificates := harness.Pick(r.env, 100, 20, 3), harness.Pick(r.env, 40, 5, 1)
+	n, certificates := bench.Pick(r.env, 100, 20, 3), bench.Pick(r.env, 40, 5, 1)
 	r.env.Logf("deploying certificates to %d nodes", n)
-	nodes, err := w.Members.Simulate(ctx, n, nil)
+	nodes, err := r.env.Simulate(ctx, w.Members, n, nil)
 	if err != nil {
 		return err
 	}
@@ -50,13 +51,13 @@ func (r *run) deploy(ctx context.Context) error {
 }
 
 // measureDeploy adds n hosts and returns the delay between each certificate's commit and its arrival on each node.
-func (r *run) measureDeploy(ctx context.Context, w *harness.Fleet, nodes []*harness.Simulated, n int) (harness.Samples, error) {
+func (r *run) measureDeploy(ctx context.Context, w *localfleet.Fleet, nodes []*bench.Simulated, n int) (bench.Samples, error) {
 	if err := w.Members.WaitConverged(ctx, len(nodes)); err != nil {
 		return nil, err
 	}
-	cs := make([]harness.Customer, n)
+	cs := make([]localfleet.Customer, n)
 	for i := range cs {
-		cs[i] = harness.Customer{Host: fleet.HostName(fmt.Sprintf("www.deploy%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("deploy-%d", i/hostsPerTenant))}
+		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.deploy%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("deploy-%d", i/hostsPerTenant))}
 		if i%hostsPerTenant == 0 {
 			if err := w.AddTenants(ctx, cs[i].Tenant); err != nil {
 				return nil, err
@@ -76,7 +77,7 @@ func (r *run) measureDeploy(ctx context.Context, w *harness.Fleet, nodes []*harn
 	if err := errors.Join(err, waitProfiles()); err != nil {
 		return nil, err
 	}
-	var delays harness.Samples
+	var delays bench.Samples
 	for i, c := range cs {
 		cert, err := client.Get[fleet.Certificate](ctx, w.Client, "/v1/tenants/"+string(c.Tenant)+"/hosts/"+string(c.Host)+"/certificate", nil)
 		if err != nil {
@@ -90,13 +91,13 @@ func (r *run) measureDeploy(ctx context.Context, w *harness.Fleet, nodes []*harn
 }
 
 // watchTables returns, per host and node, the time at which the node had the host's certificate.
-func watchTables(ctx context.Context, nodes []*harness.Simulated, cs []harness.Customer) ([][]time.Time, error) {
+func watchTables(ctx context.Context, nodes []*bench.Simulated, cs []localfleet.Customer) ([][]time.Time, error) {
 	seen := make([][]time.Time, len(cs))
 	for i := range seen {
 		seen[i] = make([]time.Time, len(nodes))
 	}
 	missing := len(cs) * len(nodes)
-	return seen, harness.Until(ctx, deployTimeout, tablePollInterval, func(context.Context) error {
+	return seen, localfleet.Until(ctx, deployTimeout, tablePollInterval, func(context.Context) error {
 		for i, c := range cs {
 			for j, node := range nodes {
 				if !seen[i][j].IsZero() {

@@ -14,8 +14,9 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -65,7 +66,7 @@ func (r *run) dns(ctx context.Context) error {
 		return err
 	}
 	var memberRates, nsdRates []float64
-	for i := range harness.Pick(r.env, dnsRounds, 1, 1) {
+	for i := range bench.Pick(r.env, dnsRounds, 1, 1) {
 		r.env.Logf("DNS answers, round %d", i+1)
 		for _, s := range []struct {
 			name, address string
@@ -97,10 +98,10 @@ func mean(xs []float64) float64 {
 }
 
 // fillZone adds hosts and returns their names in the edge zone.
-func (r *run) fillZone(ctx context.Context, w *harness.Fleet) ([]string, error) {
-	cs := make([]harness.Customer, harness.Pick(r.env, 1000, 100, 5))
+func (r *run) fillZone(ctx context.Context, w *localfleet.Fleet) ([]string, error) {
+	cs := make([]localfleet.Customer, bench.Pick(r.env, 1000, 100, 5))
 	for i := range cs {
-		cs[i] = harness.Customer{Host: fleet.HostName(fmt.Sprintf("www.d%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("dns-%d", i/100))}
+		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.d%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("dns-%d", i/100))}
 		if i%100 == 0 {
 			if err := w.AddTenants(ctx, cs[i].Tenant); err != nil {
 				return nil, err
@@ -122,7 +123,7 @@ func (r *run) fillZone(ctx context.Context, w *harness.Fleet) ([]string, error) 
 		return nil, fleet.NewError(fleet.ErrCorrupt, "records", "%d of %d hosts have a traffic record", len(names), len(cs))
 	}
 	// A node enters DNS only after it has been healthy for a while.
-	return names, harness.Until(ctx, issueTimeout, probeInterval, func(context.Context) error {
+	return names, localfleet.Until(ctx, issueTimeout, probeInterval, func(context.Context) error {
 		m, err := queryA(w.Members.All[0].DNS(), names[0])
 		if err == nil && len(m.Answer) < len(w.Nodes) {
 			err = fleet.NewError(fleet.ErrUnavailable, "dns", "%s has %d addresses, want %d", names[0], len(m.Answer), len(w.Nodes))
@@ -138,17 +139,17 @@ func queryA(server, name string) (*dns.Msg, error) {
 
 // nsd is the reference DNS server.
 type nsd struct {
-	process *harness.Process
+	process *localfleet.Process
 	address string
 }
 
 // startNSD starts nsd with the same records and waits until it answers.
-func (r *run) startNSD(ctx context.Context, path string, w *harness.Fleet, names []string) (*nsd, error) {
+func (r *run) startNSD(ctx context.Context, path string, w *localfleet.Fleet, names []string) (*nsd, error) {
 	host, err := r.env.AllocateIP()
 	if err != nil {
 		return nil, err
 	}
-	zone := dns.Fqdn(string(harness.Zone))
+	zone := dns.Fqdn(string(localfleet.Zone))
 	var text strings.Builder
 	fmt.Fprintf(&text, "$TTL 20\n%s 3600 IN SOA m1.ns.%s hostmaster.%s 1 600 60 604800 20\n", zone, zone, zone)
 	for _, m := range w.Members.All {
@@ -193,10 +194,10 @@ zone:
 	first, _, _ := strings.Cut(string(version), "\n")
 	r.rep.Peers = append(r.rep.Peers, report.Peer{Name: "nsd", Version: strings.TrimPrefix(first, "NSD version "), Setup: fmt.Sprintf("the same zone of %d names, %d processes with reuseport, no rate limit", len(names), r.rep.Machine.Cores)})
 	s := &nsd{address: net.JoinHostPort(host, portNSD)}
-	if s.process, err = r.env.Start(harness.Command{Name: "nsd", Path: path, Args: []string{"-d", "-c", file}}); err != nil {
+	if s.process, err = r.env.Start(localfleet.Command{Name: "nsd", Path: path, Args: []string{"-d", "-c", file}}); err != nil {
 		return nil, err
 	}
-	return s, harness.Until(ctx, nsdStartTimeout, 50*time.Millisecond, func(context.Context) error {
+	return s, localfleet.Until(ctx, nsdStartTimeout, 50*time.Millisecond, func(context.Context) error {
 		if err := s.process.Alive(); err != nil {
 			return err
 		}
@@ -220,7 +221,7 @@ func (r *run) dnsperf(ctx context.Context, path, name, address, questions string
 	if err != nil {
 		return 0, err
 	}
-	seconds := harness.Pick(r.env, 10, 2, 1)
+	seconds := bench.Pick(r.env, 10, 2, 1)
 	out, err := r.env.RunTool(ctx, name, path, "-s", host, "-p", port, "-d", questions, "-l", strconv.Itoa(seconds), "-c", strconv.Itoa(dnsClients), "-T", "1", "-q", "200")
 	if err != nil {
 		return 0, err

@@ -16,8 +16,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -87,7 +88,7 @@ func (r *run) handshakes(ctx context.Context) error {
 	edge := server{w.Nodes[0].HTTPS(), w.Nodes[0].PID(), w.Nodes[0].CPUTime}
 	r.env.Logf("full handshakes")
 	var nodeRate, bareRate handshakeRate
-	for range harness.Pick(r.env, handshakeRounds, 3, 1) {
+	for range bench.Pick(r.env, handshakeRounds, 3, 1) {
 		for _, s := range []struct {
 			server
 			rate *handshakeRate
@@ -105,8 +106,8 @@ func (r *run) handshakes(ctx context.Context) error {
 }
 
 // addOneHost adds a host and waits until all nodes serve it.
-func (r *run) addOneHost(ctx context.Context, w *harness.Fleet) (fleet.HostName, error) {
-	cs := []harness.Customer{{Host: "www.one.example", Tenant: "one"}}
+func (r *run) addOneHost(ctx context.Context, w *localfleet.Fleet) (fleet.HostName, error) {
+	cs := []localfleet.Customer{{Host: "www.one.example", Tenant: "one"}}
 	if err := w.AddTenants(ctx, cs[0].Tenant); err != nil {
 		return "", err
 	}
@@ -152,12 +153,12 @@ func (r *run) startBare(ctx context.Context) (server, error) {
 		return server{}, err
 	}
 	address := net.JoinHostPort(ip, "8443")
-	p, err := r.env.Start(harness.Command{Name: "tlsserver", Path: self, Args: []string{"tlsserver", "--listen", address, "--cert", certs.Cert, "--key", certs.Key}})
+	p, err := r.env.Start(localfleet.Command{Name: "tlsserver", Path: self, Args: []string{"tlsserver", "--listen", address, "--cert", certs.Cert, "--key", certs.Key}})
 	if err != nil {
 		return server{}, err
 	}
-	s := server{address, p.PID(), func() (time.Duration, error) { return harness.CPUTimeOf(p.PID()) }}
-	return s, harness.Until(ctx, handshakeTimeout, 20*time.Millisecond, func(ctx context.Context) error {
+	s := server{address, p.PID(), func() (time.Duration, error) { return localfleet.CPUTimeOf(p.PID()) }}
+	return s, localfleet.Until(ctx, handshakeTimeout, 20*time.Millisecond, func(ctx context.Context) error {
 		if err := p.Alive(); err != nil {
 			return err
 		}
@@ -177,7 +178,7 @@ func (h handshakeRate) perCore() float64 { return float64(h.count) / h.cpuTime.S
 
 // measureHandshakes runs one round of full handshakes against a server and adds the result to rate.
 func (r *run) measureHandshakes(ctx context.Context, s server, host fleet.HostName, rate *handshakeRate) error {
-	load := harness.Load{Workers: handshakeWorkers, For: harness.Pick(r.env, 2*time.Second, time.Second, time.Second), Do: func(ctx context.Context, worker, _ int) error {
+	load := bench.Load{Workers: handshakeWorkers, For: bench.Pick(r.env, 2*time.Second, time.Second, time.Second), Do: func(ctx context.Context, worker, _ int) error {
 		return handshake(ctx, s.address, string(host), worker)
 	}}
 	before, err := s.cpuTime()
@@ -214,8 +215,8 @@ func handshake(ctx context.Context, address, name string, worker int) error {
 }
 
 // resumption alternates between the nodes, each time resuming the previous connection's session.
-func (r *run) resumption(ctx context.Context, w *harness.Fleet, host fleet.HostName) error {
-	n := harness.Pick(r.env, 400, 60, 6)
+func (r *run) resumption(ctx context.Context, w *localfleet.Fleet, host fleet.HostName) error {
+	n := bench.Pick(r.env, 400, 60, 6)
 	r.env.Logf("session resumption across nodes")
 	resumed := 0
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
@@ -274,7 +275,7 @@ func (v HandshakeLoad) Run(ctx context.Context, w io.Writer) error {
 	var mu sync.Mutex
 	var all []handshakeSample
 	names := seeded{prefix: v.Prefix}
-	load := harness.Load{Workers: len(v.Addresses), For: time.Until(v.Until), Do: func(ctx context.Context, worker, _ int) error {
+	load := bench.Load{Workers: len(v.Addresses), For: time.Until(v.Until), Do: func(ctx context.Context, worker, _ int) error {
 		started := time.Now()
 		err := handshake(ctx, v.Addresses[worker], string(names.host(rand.IntN(v.Hosts))), worker)
 		took := time.Since(started)
@@ -294,7 +295,7 @@ func (v HandshakeLoad) Run(ctx context.Context, w io.Writer) error {
 
 // startHandshakeLoad starts a HandshakeLoad against all nodes and the bare server. It runs in a separate process so
 // that it can be prioritized like the nodes.
-func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*harness.Process, error) {
+func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*localfleet.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("locate executable: %w", err)
@@ -308,7 +309,7 @@ func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*harness.Pro
 		return nil, fmt.Errorf("create handshake sample file: %w", err)
 	}
 	defer func() { _ = out.Close() }() // the child has its own copy
-	return r.env.Start(harness.Command{Name: f.prefix + "-handshakes", Path: self, Stdout: out, Args: []string{
+	return r.env.Start(localfleet.Command{Name: f.prefix + "-handshakes", Path: self, Stdout: out, Args: []string{
 		"handshakes", "--to", strings.Join(append(addresses, f.bare.address), ","), "--prefix", f.prefix, "--hosts", strconv.Itoa(f.n), "--until", until.Format(time.RFC3339Nano),
 	}})
 }
@@ -318,10 +319,10 @@ func (r *run) samplesFile(f *renewalFleet) string {
 }
 
 // handshakeTimes holds the sorted handshake latencies of all nodes and of the bare server.
-type handshakeTimes struct{ nodes, bare harness.Samples }
+type handshakeTimes struct{ nodes, bare bench.Samples }
 
 // collectHandshakes waits for the load process to exit and returns the samples since from, split at the due time.
-func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProcess *harness.Process, from time.Time) (quiet, busy handshakeTimes, err error) {
+func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProcess *localfleet.Process, from time.Time) (quiet, busy handshakeTimes, err error) {
 	select {
 	case <-ctx.Done():
 		return quiet, busy, context.Cause(ctx)
@@ -352,7 +353,7 @@ func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProces
 			times.nodes = append(times.nodes, v.Took)
 		}
 	}
-	for _, s := range []harness.Samples{quiet.nodes, quiet.bare, busy.nodes, busy.bare} {
+	for _, s := range []bench.Samples{quiet.nodes, quiet.bare, busy.nodes, busy.bare} {
 		if len(s) == 0 {
 			return quiet, busy, fleet.NewError(fleet.ErrUnavailable, "handshakes", "no handshakes completed in one of the periods: the machine is overloaded")
 		}

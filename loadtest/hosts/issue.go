@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -63,11 +64,13 @@ func (r *run) broken(ctx context.Context) error {
 			return err
 		}
 	}
-	s := seeded{n: harness.Pick(r.env, 10_000, 1000, 50), prefix: "broken", tenantHosts: hostsPerTenant}
-	w, err := r.env.StartFleet(ctx, "broken", harness.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *harness.Fleet, store *state.Store) error {
+	s := seeded{n: bench.Pick(r.env, 10_000, 1000, 50), prefix: "broken", tenantHosts: hostsPerTenant}
+	w, err := r.env.StartFleet(ctx, "broken", localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
 		w.DNS.Break(s.dnsFailure)
-		s.seedBroken(store, w.OriginURL)
-		return nil
+		return r.env.Seed(ctx, w.Members.All[0], func(store *state.Store) error {
+			s.seedBroken(store, w.OriginURL)
+			return nil
+		})
 	}})
 	if err != nil {
 		return err
@@ -87,13 +90,13 @@ func (r *run) broken(ctx context.Context) error {
 }
 
 // timeToHTTPS adds a batch of hosts, creates their records, and measures the time until all nodes serve each host.
-func (r *run) timeToHTTPS(ctx context.Context, w *harness.Fleet, round string) (issueResult, error) {
-	n := harness.Pick(r.env, 200, 20, 3)
+func (r *run) timeToHTTPS(ctx context.Context, w *localfleet.Fleet, round string) (issueResult, error) {
+	n := bench.Pick(r.env, 200, 20, 3)
 	r.env.Logf("%d names to HTTPS on %d nodes", n, len(w.Nodes))
-	cs := make([]harness.Customer, n)
+	cs := make([]localfleet.Customer, n)
 	tenants := map[fleet.TenantID]bool{}
 	for i := range cs {
-		cs[i] = harness.Customer{Host: fleet.HostName(fmt.Sprintf("www.%s%05d.example", round, i)), Tenant: fleet.TenantID(fmt.Sprintf("new-%s-%d", round, i/hostsPerTenant))}
+		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.%s%05d.example", round, i)), Tenant: fleet.TenantID(fmt.Sprintf("new-%s-%d", round, i/hostsPerTenant))}
 		tenants[cs[i].Tenant] = true
 	}
 	for id := range tenants {
@@ -106,7 +109,7 @@ func (r *run) timeToHTTPS(ctx context.Context, w *harness.Fleet, round string) (
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, issueTimeout, fleet.NewError(fleet.ErrTimeout, "issue", "not all %d names serve HTTPS after %s", n, issueTimeout))
 	defer cancel()
-	delays := make(harness.Samples, n)
+	delays := make(bench.Samples, n)
 	g, probeCtx := errgroup.WithContext(ctx)
 	slots := make(chan struct{}, maxProbes)
 	waitProfiles := r.env.TakeProfiles(ctx, "issue "+round, profileTime, w.Members.All, w.Nodes)
@@ -140,7 +143,7 @@ func (r *run) timeToHTTPS(ctx context.Context, w *harness.Fleet, round string) (
 }
 
 // probeUntilServed retries a request until it succeeds or ctx is done.
-func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *harness.Fleet) error {
+func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *localfleet.Fleet) error {
 	for {
 		select {
 		case slots <- struct{}{}:

@@ -12,8 +12,9 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
@@ -27,13 +28,13 @@ const (
 )
 
 // bareOrders measures the CA's maximum rate of orders per second.
-func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error) {
+func (r *run) bareOrders(ctx context.Context, w *localfleet.Fleet) (float64, error) {
 	r.env.Logf("measuring the CA with plain ACME clients")
 	ctx, cancel := context.WithTimeout(ctx, bareOrdersTimeout)
 	defer cancel()
 	registerCtx, cancelRegister := context.WithTimeout(ctx, bareAccountsTimeout)
 	defer cancelRegister()
-	clients := make([]*orderer, harness.Pick(r.env, bareClients, 16, 2))
+	clients := make([]*orderer, bench.Pick(r.env, bareClients, 16, 2))
 	for i := range clients {
 		var err error
 		if clients[i], err = newOrderer(registerCtx, w); err != nil {
@@ -42,8 +43,8 @@ func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error)
 	}
 	var mu sync.Mutex
 	next := 0
-	out, err := harness.Load{
-		Workers: len(clients), Warm: harness.Pick(r.env, 3*time.Second, time.Second, time.Second), For: harness.Pick(r.env, 15*time.Second, 3*time.Second, 3*time.Second),
+	out, err := bench.Load{
+		Workers: len(clients), Warm: bench.Pick(r.env, 3*time.Second, time.Second, time.Second), For: bench.Pick(r.env, 15*time.Second, 3*time.Second, 3*time.Second),
 		Do: func(ctx context.Context, worker, _ int) error {
 			mu.Lock()
 			next++
@@ -67,12 +68,12 @@ type orderer struct {
 	account acme.Account
 }
 
-func newOrderer(ctx context.Context, w *harness.Fleet) (*orderer, error) {
+func newOrderer(ctx context.Context, w *localfleet.Fleet) (*orderer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("generate account key: %w", err)
 	}
-	o := &orderer{client: &acme.Client{Directory: w.CA.Directory, HTTPClient: w.CA.HTTP, UserAgent: "loadtest"}}
+	o := &orderer{client: &acme.Client{Directory: w.CA.Directory(), HTTPClient: w.CA.HTTP, UserAgent: "loadtest"}}
 	o.account, err = o.client.NewAccount(ctx, acme.Account{PrivateKey: key, TermsOfServiceAgreed: true})
 	if err != nil {
 		return nil, fmt.Errorf("create account: %w", err)
@@ -81,7 +82,7 @@ func newOrderer(ctx context.Context, w *harness.Fleet) (*orderer, error) {
 }
 
 // order obtains a certificate for host using DNS-01.
-func (o *orderer) order(ctx context.Context, w *harness.Fleet, host fleet.HostName) error {
+func (o *orderer) order(ctx context.Context, w *localfleet.Fleet, host fleet.HostName) error {
 	_, csr, _, err := issuance.NewKeyAndCSR(host)
 	if err != nil {
 		return err

@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -30,7 +31,7 @@ const (
 
 // renewalFleet is a fleet whose certificates all become due for renewal at the same time.
 type renewalFleet struct {
-	*harness.Fleet
+	*localfleet.Fleet
 	seeded
 	due, end time.Time
 	// quiet and busy hold the handshakes in equal periods before and after the due time.
@@ -53,11 +54,13 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 	if err != nil {
 		return nil, err
 	}
-	f.Fleet, err = r.env.StartFleet(ctx, name, harness.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *harness.Fleet, s *state.Store) error {
+	f.Fleet, err = r.env.StartFleet(ctx, name, localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
 		if err := f.setRecords(w); err != nil {
 			return err
 		}
-		return f.seedActive(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
+		return r.env.Seed(ctx, w.Members.All[0], func(s *state.Store) error {
+			return f.seedActive(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
+		})
 	}})
 	if err != nil {
 		return nil, err
@@ -85,7 +88,7 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 		}
 		prioritized = append(prioritized, worker)
 	}
-	restorePriority, err := f.Prioritize(r.env, prioritized...)
+	restorePriority, err := r.env.Prioritize(f.Fleet, prioritized...)
 	if err != nil {
 		return nil, err
 	}
@@ -125,8 +128,8 @@ func waitUntil(ctx context.Context, at time.Time) error {
 
 // renew measures a mass renewal to completion.
 func (r *run) renew(ctx context.Context) error {
-	n := harness.Pick(r.env, 10_000, 40, 6)
-	f, err := r.startRenewal(ctx, "renew", n, harness.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second), harness.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
+	n := bench.Pick(r.env, 10_000, 40, 6)
+	f, err := r.startRenewal(ctx, "renew", n, bench.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second), bench.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
@@ -157,7 +160,7 @@ func (r *run) renew(ctx context.Context) error {
 // server's slowdown to remove the effect of machine load.
 func (r *run) reportHandshakeSlowdown(f *renewalFleet) {
 	const name = "handshake p99 during renewals"
-	p99 := func(s harness.Samples) float64 { return harness.Millis(s.Quantile(0.99)) }
+	p99 := func(s bench.Samples) float64 { return bench.Millis(s.Quantile(0.99)) }
 	if min(len(f.quiet.nodes), len(f.busy.nodes), len(f.quiet.bare), len(f.busy.bare)) == 0 {
 		r.rep.Fail(name, "×", "no handshakes were recorded")
 		return
@@ -180,7 +183,7 @@ type renewalResult struct {
 func (r *run) watchRenewal(ctx context.Context, f *renewalFleet) (renewalResult, error) {
 	out := renewalResult{minLifetime: math.Inf(1)}
 	r.env.Logf("waiting for all renewals")
-	limit := harness.Pick(r.env, renewTimeout, 20*time.Second, 20*time.Second)
+	limit := bench.Pick(r.env, renewTimeout, 20*time.Second, 20*time.Second)
 	last, lastLog := time.Now(), time.Now()
 	for {
 		count, minLifetime, err := renewalProgress(ctx, f.Fleet)
@@ -210,10 +213,10 @@ func (r *run) watchRenewal(ctx context.Context, f *renewalFleet) (renewalResult,
 }
 
 // renewalProgress returns the number of issued certificates and the minimum remaining lifetime in seconds.
-func renewalProgress(ctx context.Context, w *harness.Fleet) (issued int, minLifetime float64, err error) {
+func renewalProgress(ctx context.Context, w *localfleet.Fleet) (issued int, minLifetime float64, err error) {
 	minLifetime = math.Inf(1)
 	for _, m := range w.Members.All {
-		err := harness.Scrape(ctx, m.Admin(), func(name, labels string, v float64) {
+		err := bench.Scrape(ctx, m.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_acme_orders_total" && strings.Contains(labels, `outcome="issued"`):
 				issued += int(v)
@@ -234,8 +237,8 @@ func (r *run) due(ctx context.Context) error {
 		r.reportHandshakeDelays(f) // a second small fleet would add nothing
 		return nil
 	}
-	n := harness.Pick(r.env, 100_000, 500, 6)
-	f, err := r.startRenewal(ctx, "due", n, harness.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second), harness.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
+	n := bench.Pick(r.env, 100_000, 500, 6)
+	f, err := r.startRenewal(ctx, "due", n, bench.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second), bench.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
@@ -246,18 +249,18 @@ func (r *run) due(ctx context.Context) error {
 // reportHandshakeDelays reports certificate selection delays as measured by the nodes, and the longest handshake as
 // seen by clients. The latter includes scheduling noise.
 func (r *run) reportHandshakeDelays(f *renewalFleet) {
-	format := func(s harness.Samples) string {
-		return fmt.Sprintf("%d handshakes, p50 %.2f ms, p99 %.2f ms, longest %.2f ms", len(s), harness.Millis(s.Quantile(0.5)), harness.Millis(s.Quantile(0.99)), harness.Millis(s.Max()))
+	format := func(s bench.Samples) string {
+		return fmt.Sprintf("%d handshakes, p50 %.2f ms, p99 %.2f ms, longest %.2f ms", len(s), bench.Millis(s.Quantile(0.5)), bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
 	}
 	r.rep.Add("handshakes delayed by more than 1 ms", f.slowSelections, "handshakes", report.AtMost(0), fmt.Sprintf("by certificate and configuration selection, of %.0f while %d names were due", f.selections, f.n))
-	r.rep.Add("longest handshake while names are due", harness.Millis(f.busy.nodes.Max()), "ms", report.Bound{}, fmt.Sprintf("%s; before: %s", format(f.busy.nodes), format(f.quiet.nodes)))
+	r.rep.Add("longest handshake while names are due", bench.Millis(f.busy.nodes.Max()), "ms", report.Bound{}, fmt.Sprintf("%s; before: %s", format(f.busy.nodes), format(f.quiet.nodes)))
 }
 
 // certSelections returns how often the nodes selected a certificate or configuration for a handshake, and how often
 // that took over 1 ms.
-func certSelections(ctx context.Context, w *harness.Fleet) (all, slow float64, err error) {
+func certSelections(ctx context.Context, w *localfleet.Fleet) (all, slow float64, err error) {
 	for _, n := range w.Nodes {
-		err := harness.Scrape(ctx, n.Admin(), func(name, labels string, v float64) {
+		err := bench.Scrape(ctx, n.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_proxy_certificate_seconds_count":
 				all, slow = all+v, slow+v

@@ -13,7 +13,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -31,22 +32,22 @@ const (
 
 // run is one run of the scenario.
 type run struct {
-	env *harness.Env
+	env *bench.Env
 	rep *report.Report
 	// baseline is the result of the issue part, or nil if it has not run.
 	baseline *issueResult
 	// shared is the fleet for parts that need no special state. It is started on first use.
-	shared *harness.Fleet
+	shared *localfleet.Fleet
 	// renewed is the fleet of the renew part. A short run reuses its handshake samples for the due part.
 	renewed *renewalFleet
 }
 
 // fleet returns the shared fleet, starting it if necessary.
-func (r *run) fleet(ctx context.Context) (*harness.Fleet, error) {
+func (r *run) fleet(ctx context.Context) (*localfleet.Fleet, error) {
 	if r.shared != nil {
 		return r.shared, nil
 	}
-	w, err := r.env.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes})
+	w, err := r.env.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: members, Nodes: nodes})
 	if err == nil {
 		r.shared = w
 	}
@@ -93,7 +94,7 @@ func Parts() []string {
 
 // Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
 // scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for _, p := range parts {
 		if !e.Wants(p.name) {

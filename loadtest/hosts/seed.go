@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -46,7 +46,7 @@ func (s seeded) put(tx *state.Tx, i int, origin string, o fleet.HostObserved) {
 	now := time.Now().UTC()
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
 	if i%s.tenantHosts == 0 {
-		tx.PutTenant(fleet.Tenant{ID: s.tenant(i), Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup, AllowedOrigins: harness.Loopback}, Meta: meta})
+		tx.PutTenant(fleet.Tenant{ID: s.tenant(i), Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup, AllowedOrigins: localfleet.Loopback}, Meta: meta})
 	}
 	tx.PutHost(fleet.Host{
 		Name: s.host(i), Tenant: s.tenant(i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}},
@@ -73,12 +73,12 @@ func (s seeded) seedBroken(store *state.Store, origin string) {
 }
 
 // dnsFailure assigns one of the four DNS failure modes to each host added by seedBroken.
-func (s seeded) dnsFailure(name string) (harness.Failure, bool) {
+func (s seeded) dnsFailure(name string) (localfleet.Failure, bool) {
 	_, rest, ok := strings.Cut(name, "www."+s.prefix)
 	if !ok || len(rest) < 6 {
 		return 0, false
 	}
-	return harness.Failure(rest[5]-'0') % 4, true
+	return localfleet.Failure(rest[5]-'0') % 4, true
 }
 
 // seedCA issues the certificates that the fleet starts with.
@@ -196,10 +196,10 @@ func (s seeded) seedActive(store *state.Store, a *seedCA, kekFile, origin string
 }
 
 // setRecords creates the DNS records of all hosts added by seedActive.
-func (s seeded) setRecords(w *harness.Fleet) error {
+func (s seeded) setRecords(w *localfleet.Fleet) error {
 	for i := range s.n {
 		h := fleet.Host{Name: s.host(i), Desired: fleet.HostDesired{Label: s.label(i)}}
-		if err := w.SetRecords(harness.Customer{Host: h.Name, Records: h.Records(harness.Zone)}); err != nil {
+		if err := w.SetRecords(localfleet.Customer{Host: h.Name, Records: h.Records(localfleet.Zone)}); err != nil {
 			return err
 		}
 	}

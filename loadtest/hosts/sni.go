@@ -11,7 +11,7 @@ import (
 	"unsafe"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
@@ -19,8 +19,8 @@ import (
 // sni measures the latency of random lookups in the certificate table, 10% of them by wildcard, and the table's memory
 // use.
 func (r *run) sni(ctx context.Context) error {
-	n := harness.Pick(r.env, 1_000_000, 200_000, 10_000)
-	lookups := harness.Pick(r.env, 1<<21, 1<<18, 1<<12)
+	n := bench.Pick(r.env, 1_000_000, 200_000, 10_000)
+	lookups := bench.Pick(r.env, 1<<21, 1<<18, 1<<12)
 	r.env.Logf("building a certificate table of %d names", n)
 	entries := make([]sni.Entry, n)
 	certificate := &tls.Certificate{}
@@ -42,7 +42,7 @@ func (r *run) sni(ctx context.Context) error {
 	for i := range names {
 		names[i] = strings.Replace(string(entries[rand.IntN(n)].Name), "*", "shop", 1)
 	}
-	latencies, clock := make(harness.Samples, 0, lookups), make(harness.Samples, 0, lookups)
+	latencies, clock := make(bench.Samples, 0, lookups), make(bench.Samples, 0, lookups)
 	var buffer [256]byte
 	for i := range lookups {
 		// As in a real handshake, the name is in the CPU cache and the table entry is not.

@@ -12,9 +12,10 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -107,11 +108,11 @@ func nodeUpdate(wave int, s fleet.NodeUpdateState, rollback bool) func(fleet.Nod
 
 // run holds the state and results of one run of the scenario.
 type run struct {
-	env      *harness.Env
-	fleet    *harness.Fleet
+	env      *bench.Env
+	fleet    *localfleet.Fleet
 	releases int
 	// baseline holds the time from each transition to the end of a rollout when the leader is not killed.
-	baseline map[string]harness.Samples
+	baseline map[string]bench.Samples
 	// killed counts rollouts that lost their leader, and correct those that had the expected outcome. failures
 	// describes the others.
 	killed, correct int
@@ -128,13 +129,13 @@ type delay struct {
 }
 
 // Run runs the scenario and adds its checks to rep.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true})
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
+	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: members, Nodes: nodes, Releases: true})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	p := &run{env: e, fleet: f, baseline: map[string]harness.Samples{}}
+	p := &run{env: e, fleet: f, baseline: map[string]bench.Samples{}}
 	var wanted []transition
 	for _, t := range transitions {
 		if len(e.Only) > 0 && e.Wants(t.name) || len(e.Only) == 0 && (t.short || !e.Short && !e.Smoke) {
@@ -145,7 +146,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		if !slices.ContainsFunc(wanted, func(t transition) bool { return t.bad == bad }) {
 			continue
 		}
-		for range harness.Pick(e, 3, 1, 1) {
+		for range bench.Pick(e, 3, 1, 1) {
 			if err := p.measureBaseline(ctx, bad); err != nil {
 				return err
 			}
@@ -292,14 +293,14 @@ func (p *run) release(ctx context.Context, isBad bool) (version string, err erro
 // checkSwitches counts the nodes' switches since start. It reports whether the expected nodes took the release: all of
 // them, or only the canary if the release is bad.
 func (p *run) checkSwitches(start time.Time, version string, bad bool) (bool, error) {
-	var all []harness.Switch
+	var all []bench.Switch
 	switched := 0
 	for _, n := range p.fleet.Nodes {
-		done, err := n.Switches()
+		done, err := bench.Switches(n)
 		if err != nil {
 			return false, err
 		}
-		done = slices.DeleteFunc(done, func(s harness.Switch) bool { return s.Assigned.Before(start) })
+		done = slices.DeleteFunc(done, func(s bench.Switch) bool { return s.Assigned.Before(start) })
 		times := map[string]int{}
 		for _, s := range done {
 			times[s.Release]++
@@ -312,7 +313,7 @@ func (p *run) checkSwitches(start time.Time, version string, bad bool) (bool, er
 		}
 		all = append(all, done...)
 	}
-	p.maxConcurrent = max(p.maxConcurrent, harness.MaxConcurrent(all))
+	p.maxConcurrent = max(p.maxConcurrent, bench.MaxConcurrent(all))
 	if bad {
 		return switched == 1, nil
 	}

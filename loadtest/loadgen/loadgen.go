@@ -184,6 +184,8 @@ func (o *Outcome) fail(err error) {
 	}
 }
 
+const userAgent = "loadgen"
+
 // requestTimeout limits one request.
 const requestTimeout = 30 * time.Second
 
@@ -210,7 +212,7 @@ func post(ctx context.Context, g *http.Client, host string, body io.Reader, size
 		return err
 	}
 	req.Header.Set("Content-Type", "application/octet-stream")
-	req.Header.Set("User-Agent", "visitors")
+	req.Header.Set("User-Agent", userAgent)
 	res, err := g.Do(req)
 	if err != nil {
 		return err

@@ -1,45 +1,34 @@
 package loadgen
 
 import (
-	"bufio"
-	"bytes"
 	"context"
-	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"time"
+
+	"github.com/coder/websocket"
 )
 
 const (
-	// echoInterval is the delay between messages, and echoTimeout limits each round trip.
+	// echoInterval is the delay between messages, and echoTimeout limits the handshake and each round trip.
 	echoInterval = 50 * time.Millisecond
 	echoTimeout  = 20 * time.Second
 )
 
 // echo sends WebSocket messages and verifies their echoes until ctx is done or the edge closes with status 1001.
 func (g *Generator) echo(ctx context.Context, node string) {
-	conn, r, err := g.site.upgrade(ctx, node)
+	conn, err := g.site.dialWebSocket(ctx, node)
 	if err != nil {
 		g.record(WebSocket, 0, err)
 		return
 	}
-	defer func() { _ = conn.Close() }()
-	message, goingAway := []byte{0x82, 0x02, 'h', 'i'}, []byte{0x88, 0x02, 0x03, 0xe9} // RFC 6455, sections 5.2 and 7.4.1
+	defer func() { _ = conn.CloseNow() }()
 	for ctx.Err() == nil {
-		got := make([]byte, len(message))
-		_ = conn.SetDeadline(time.Now().Add(echoTimeout))
-		if _, err = conn.Write(message); err == nil {
-			_, err = io.ReadFull(r, got)
-		}
-		switch {
-		case err == nil && bytes.Equal(got, goingAway):
+		err := roundTrip(ctx, conn)
+		if websocket.CloseStatus(err) == websocket.StatusGoingAway {
 			g.update(WebSocket, func(o *Outcome) { o.GoingAway++ })
 			return
-		case err == nil && !bytes.Equal(got, message):
-			err = fmt.Errorf("unexpected echo %x", got)
 		}
 		if g.record(WebSocket, 0, err); err != nil {
 			return
@@ -48,34 +37,36 @@ func (g *Generator) echo(ctx context.Context, node string) {
 	}
 }
 
-// upgrade opens a WebSocket.
-func (s Site) upgrade(ctx context.Context, node string) (net.Conn, *bufio.Reader, error) {
+// roundTrip sends one message and verifies its echo. It finishes even if ctx is canceled.
+func roundTrip(ctx context.Context, conn *websocket.Conn) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), echoTimeout)
 	defer cancel()
-	dialer := tls.Dialer{Config: &tls.Config{RootCAs: s.Roots, MinVersion: tls.VersionTLS12, ServerName: s.Host, NextProtos: []string{"http/1.1"}}}
-	conn, err := dialer.DialContext(ctx, "tcp", node)
-	if err != nil {
-		return nil, nil, err
+	const message = "hi"
+	if err := conn.Write(ctx, websocket.MessageBinary, []byte(message)); err != nil {
+		return err
 	}
-	_ = conn.SetDeadline(time.Now().Add(echoTimeout))
-	r := bufio.NewReader(conn)
-	_, err = fmt.Fprintf(conn, "GET /chat HTTP/1.1\r\nHost: %s\r\nUser-Agent: visitors\r\nAccept: */*\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n", s.Host)
-	if err == nil {
-		var res *http.Response
-		if res, err = http.ReadResponse(r, nil); err == nil {
-			_ = res.Body.Close() // the body is empty; WebSocket frames follow in r
-			if res.StatusCode != http.StatusSwitchingProtocols {
-				err = fmt.Errorf("WebSocket upgrade returned %s", res.Status)
-			}
-		}
+	kind, got, err := conn.Read(ctx)
+	if err == nil && (kind != websocket.MessageBinary || string(got) != message) {
+		return fmt.Errorf("unexpected echo: %s %x", kind, got)
 	}
-	if err != nil {
-		return nil, nil, errors.Join(err, conn.Close())
-	}
-	return conn, r, nil
+	return err
 }
 
-// Origin returns the site's origin. It responds with the size of the request body and echoes WebSocket frames.
+// dialWebSocket opens a WebSocket through one node. It finishes even if ctx is canceled.
+func (s Site) dialWebSocket(ctx context.Context, node string) (*websocket.Conn, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), echoTimeout)
+	defer cancel()
+	web := s.client(node, false, true)
+	defer web.CloseIdleConnections()
+	//nolint:bodyclose // Dial closes the response body
+	conn, _, err := websocket.Dial(ctx, "wss://"+s.Host+"/chat", &websocket.DialOptions{
+		HTTPClient: web,
+		HTTPHeader: http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}},
+	})
+	return conn, err
+}
+
+// Origin returns the site's origin. It responds with the size of the request body and echoes WebSocket messages.
 func Origin() http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") == "" {
@@ -86,12 +77,16 @@ func Origin() http.Handler {
 			_, _ = fmt.Fprint(rw, n)
 			return
 		}
-		conn, rest, err := http.NewResponseController(rw).Hijack()
+		conn, err := websocket.Accept(rw, r, nil)
 		if err != nil {
-			return
+			return // Accept has responded
 		}
-		defer func() { _ = conn.Close() }()
-		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\n")
-		_, _ = io.Copy(conn, rest)
+		defer func() { _ = conn.CloseNow() }()
+		for {
+			kind, message, err := conn.Read(r.Context())
+			if err != nil || conn.Write(r.Context(), kind, message) != nil {
+				return
+			}
+		}
 	})
 }

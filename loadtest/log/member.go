@@ -17,8 +17,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -132,7 +133,7 @@ func do(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
 		if err := n.Bootstrap(); err != nil {
 			return Response{}, err
 		}
-		return Response{}, harness.Until(opCtx, opTimeout, 10*time.Millisecond, n.Barrier)
+		return Response{}, localfleet.Until(opCtx, opTimeout, 10*time.Millisecond, n.Barrier)
 	case OpAdd:
 		if err := n.AddVoter(opCtx, fleet.MemberID(q.Member), q.Address); err != nil {
 			return Response{}, err
@@ -147,7 +148,7 @@ func do(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
 func load(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
 	entry := make([]byte, q.Bytes)
 	_, _ = rand.Read(entry) // never fails (crypto/rand)
-	out, err := harness.Load{Workers: q.Workers, Warm: q.Warm, For: q.For, Do: func(ctx context.Context, _, _ int) error {
+	out, err := bench.Load{Workers: q.Workers, Warm: q.Warm, For: q.For, Do: func(ctx context.Context, _, _ int) error {
 		_, _, err := n.Apply(ctx, entry)
 		return err
 	}}.Run(ctx)

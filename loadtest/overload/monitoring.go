@@ -11,17 +11,18 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-var tenantC = harness.Customer{Tenant: "c", Host: "c.site.example", Mode: fleet.ModeMonitoring}
+var tenantC = localfleet.Customer{Tenant: "c", Host: "c.site.example", Mode: fleet.ModeMonitoring}
 
 // runMonitoring overloads a host in monitoring mode. Every request must reach the origin, and the tenant must learn
 // that some were not inspected.
 func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
-	site, err := t.OpenSiteFor(ctx, tenantC, 0)
+	site, err := bench.OpenSite(ctx, t.Fleet, tenantC, 0)
 	if err != nil {
 		return err
 	}
@@ -36,7 +37,7 @@ func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
 		return err
 	}
 	shown, err := t.awaitCounts(ctx, tenantC, func(u fleet.Uninspected) bool { return u.Forwarded > 0 && notices.Load() > 0 })
-	harness.Pause(ctx, 2*time.Second) // a repeated notice would follow the node's next report
+	bench.Pause(ctx, 2*time.Second) // a repeated notice would follow the node's next report
 	failed := got.heavy.total() - got.heavy.passed() + got.attacksA.total() - got.attacksA.passed()
 	rep.Add("monitoring: requests to C failed", float64(failed), "", report.AtMost(0), "")
 	rep.Add("monitoring: attacks on B passed", float64(got.attacksB.passed()), "", report.AtMost(0), got.attacksB.String())

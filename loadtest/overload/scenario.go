@@ -11,8 +11,9 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -41,29 +42,29 @@ const (
 )
 
 var (
-	tenantA = harness.Customer{Tenant: "a", Host: "a.site.example"}
-	tenantB = harness.Customer{Tenant: "b", Host: "b.site.example"}
+	tenantA = localfleet.Customer{Tenant: "a", Host: "a.site.example"}
+	tenantB = localfleet.Customer{Tenant: "b", Host: "b.site.example"}
 )
 
 // testbed is a fleet of one member and one node that serves tenants A and B in block mode.
 type testbed struct {
-	*harness.Fleet
-	env  *harness.Env
+	*localfleet.Fleet
+	env  *bench.Env
 	a, b loadgen.Site
 }
 
 // withTestbed starts a testbed, calls run and stops the testbed.
-func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*testbed) error) (err error) {
+func withTestbed(ctx context.Context, e *bench.Env, name string, run func(*testbed) error) (err error) {
 	e.Logf("starting %s", name)
 	t := &testbed{env: e}
-	if t.Fleet, err = e.StartFleet(ctx, name, harness.FleetOptions{Members: 1, Nodes: 1, Origin: loadgen.Origin()}); err != nil {
+	if t.Fleet, err = e.StartFleet(ctx, name, localfleet.FleetOptions{Members: 1, Nodes: 1, Origin: loadgen.Origin()}); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.Close(ctx)) }()
-	if t.a, err = t.OpenSiteFor(ctx, tenantA, 0); err != nil {
+	if t.a, err = bench.OpenSite(ctx, t.Fleet, tenantA, 0); err != nil {
 		return err
 	}
-	if t.b, err = t.OpenSiteFor(ctx, tenantB, 0); err != nil {
+	if t.b, err = bench.OpenSite(ctx, t.Fleet, tenantB, 0); err != nil {
 		return err
 	}
 	return run(t)
@@ -71,7 +72,7 @@ func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*tes
 
 // load sends one period of traffic and returns it with the worker's peak memory since its start, in MB.
 func (t *testbed) load(ctx context.Context, name string, site loadgen.Site, connections int) (*traffic, float64, error) {
-	period := harness.Pick(t.env, 12*time.Second, 4*time.Second, time.Second)
+	period := bench.Pick(t.env, 12*time.Second, 4*time.Second, time.Second)
 	t.env.Logf("%s: %d heavy connections for %s", name, connections, period)
 	wait := t.env.TakeProfiles(ctx, name, period, nil, t.Nodes)
 	result := sendTraffic(ctx, site, t.b, connections, period)
@@ -80,7 +81,7 @@ func (t *testbed) load(ctx context.Context, name string, site loadgen.Site, conn
 }
 
 // Run runs the scenario and adds its checks to rep.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 	baseline, err := runBaseline(ctx, e, rep)
 	if err != nil {
 		return err
@@ -94,7 +95,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 }
 
 // runBaseline runs the block parts with the baseline binaries, if configured. It returns the peak memory per part.
-func runBaseline(ctx context.Context, e *harness.Env, rep *report.Report) (map[string]float64, error) {
+func runBaseline(ctx context.Context, e *bench.Env, rep *report.Report) (map[string]float64, error) {
 	peaks := map[string]float64{}
 	if e.Baseline == "" {
 		return peaks, nil
@@ -122,7 +123,7 @@ func runBaseline(ctx context.Context, e *harness.Env, rep *report.Report) (map[s
 }
 
 func (t *testbed) runBlock(ctx context.Context, rep *report.Report, baseline map[string]float64) error {
-	idle := sendTraffic(ctx, t.a, t.b, 0, harness.Pick(t.env, 5*time.Second, 2*time.Second, time.Second))
+	idle := sendTraffic(ctx, t.a, t.b, 0, bench.Pick(t.env, 5*time.Second, 2*time.Second, time.Second))
 	rep.Add("idle: attacks on A, median", idle.attacksA.median(), "ms", report.Bound{}, idle.attacksA.String())
 	rep.Add("idle: requests to B, median", idle.harmlessB.median(), "ms", report.Bound{}, idle.harmlessB.String())
 	rejected := idle.attacksA.rejected()
@@ -169,8 +170,8 @@ func addRates(rep *report.Report, name string, t *traffic) {
 }
 
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
-func (t *testbed) awaitCounts(ctx context.Context, c harness.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
-	for start := time.Now(); ; harness.Pause(ctx, 200*time.Millisecond) {
+func (t *testbed) awaitCounts(ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
+	for start := time.Now(); ; bench.Pause(ctx, 200*time.Millisecond) {
 		host, err := client.Get[apiv1.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
 		if err != nil {
 			return counts, fmt.Errorf("read host %s: %w", c.Host, err)

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
 
@@ -46,7 +46,7 @@ func orders() []byte {
 type tally struct {
 	mu        sync.Mutex
 	statuses  map[int]int
-	latencies harness.Samples
+	latencies bench.Samples
 	// noRetryAfter counts the 429 and 503 responses without a Retry-After header.
 	noRetryAfter int
 	firstErr     error
@@ -91,7 +91,7 @@ func roundTrip(ctx context.Context, c *http.Client, url string, body []byte) (in
 
 func (t *tally) total() int      { return len(t.latencies) }
 func (t *tally) passed() int     { return t.statuses[http.StatusOK] }
-func (t *tally) median() float64 { return harness.Millis(t.latencies.Sorted().Quantile(0.5)) }
+func (t *tally) median() float64 { return bench.Millis(t.latencies.Sorted().Quantile(0.5)) }
 
 func (t *tally) rejected() int {
 	return t.statuses[http.StatusTooManyRequests] + t.statuses[http.StatusServiceUnavailable]
@@ -157,7 +157,7 @@ func sendTraffic(ctx context.Context, a, b loadgen.Site, connections int, period
 		// An open loop: a slow response does not delay the next request.
 		wg.Go(func() {
 			for at := light.interval; at <= period && ctx.Err() == nil; at += light.interval {
-				harness.Pause(ctx, time.Until(start.Add(at)))
+				bench.Pause(ctx, time.Until(start.Add(at)))
 				wg.Go(func() { light.tally.send(ctx, c, "https://"+light.site.Host+light.path, nil) })
 			}
 		})

@@ -10,17 +10,18 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
 // changes tests bad rules, configurations, kill switches and managed rules.
 type changes struct {
-	env   *harness.Env
+	env   *bench.Env
 	rep   *report.Report
-	fleet *harness.Fleet
+	fleet *localfleet.Fleet
 	// others is the traffic of an unrelated tenant.
 	others *loadgen.Generator
 }
@@ -71,7 +72,7 @@ const (
 
 func (c *changes) run(ctx context.Context) error {
 	if c.env.Wants(panickingConfig) || c.env.Wants(blockingRule) {
-		site, err := c.fleet.OpenSiteFor(ctx, harness.Customer{Host: customerHost, Tenant: customer}, rate/2)
+		site, err := bench.OpenSite(ctx, c.fleet, localfleet.Customer{Host: customerHost, Tenant: customer}, rate/2)
 		if err != nil {
 			return err
 		}
@@ -149,7 +150,7 @@ func (c *changes) watch(ctx context.Context, p acceptedChange) (o outcome, err e
 	}
 	start, agreedSince := time.Now(), time.Time{}
 	canaries := map[fleet.NodeID]bool{}
-	err = harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+	err = localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
 		s, err := p.status(ctx)
 		if err != nil {
 			return err
@@ -257,7 +258,7 @@ func (c *changes) fixTenant(t fleet.TenantID, do ...func(ctx context.Context) er
 				return err
 			}
 		}
-		return harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+		return localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
 			s, err := c.tenantStatus(t)(ctx)
 			if err == nil && (!s.done || s.stopReason != "") {
 				err = fleet.NewError(fleet.ErrUnavailable, "change", "fix of %s has not reached every node: %s", t, s.stopReason)

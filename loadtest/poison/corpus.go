@@ -15,7 +15,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
 	"github.com/edgefleet/edgefleet/fleet/release"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
 // Parts other than the release defects. Each is modeled on a change that caused an outage at a large network.
@@ -65,7 +64,7 @@ var badSwitch = fleet.KillSwitch{ID: "rule-kind-execute", Type: fleet.KillRuleKi
 const badSwitchRollout = "ro-bad-switch"
 
 // seed adds the objects that validation would have rejected.
-func seed(_ *harness.Fleet, s *state.Store) error {
+func seed(s *state.Store) error {
 	tx := s.Write()
 	defer tx.Abort()
 	now := time.Now().UTC()

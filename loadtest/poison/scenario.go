@@ -12,9 +12,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -42,13 +43,14 @@ const (
 var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {Percent: 100, Bake: 5}}, Probation: 3, HoldTimeout: 120, MinRequests: 500}
 
 // Run runs the scenario and adds its checks to rep.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(), Seed: seed})
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
+	seedState := func(f *localfleet.Fleet) error { return e.Seed(ctx, f.Members.All[0], seed) }
+	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(), Seed: seedState})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	site, err := f.OpenSite(ctx, rate)
+	site, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site"}, rate)
 	if err != nil {
 		return err
 	}
@@ -64,7 +66,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 }
 
 // releases rolls out a release that passes the gates, followed by each bad release.
-func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harness.Fleet, traffic *loadgen.Generator) error {
+func releases(ctx context.Context, e *bench.Env, rep *report.Report, f *localfleet.Fleet, traffic *loadgen.Generator) error {
 	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Detectable...), e.Wants) {
 		return nil // no selected part needs a release
 	}
@@ -113,7 +115,7 @@ func (o outcome) addChecks(rep *report.Report, name, note, since string) {
 }
 
 // roll publishes and rolls out a worker with a defect.
-func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, defect string) (o outcome, err error) {
+func roll(ctx context.Context, e *bench.Env, f *localfleet.Fleet, version, defect string) (o outcome, err error) {
 	e.Logf("release %s: %s", version, defect)
 	if err := f.Releases.Release(ctx, version, defect); err != nil {
 		return o, err

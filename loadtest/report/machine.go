@@ -1,13 +1,16 @@
 package report
 
 import (
-	"bufio"
+	"cmp"
 	"fmt"
-	"os"
 	"runtime"
 	"strings"
-	"syscall"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 )
+
+const unknown = "unknown"
 
 // Machine describes the machine on which a load test ran.
 type Machine struct {
@@ -29,60 +32,38 @@ func (m Machine) String() string {
 
 // ThisMachine describes the local machine, with dir as the data directory. Unavailable values are "unknown".
 func ThisMachine(dir string) Machine {
-	m := Machine{
-		CPU: procField("/proc/cpuinfo", "model name"), Cores: runtime.NumCPU(), Memory: procField("/proc/meminfo", "MemTotal"),
-		Kernel: "unknown", Go: runtime.Version(), Disk: disk(dir), Load: "unknown",
+	m := Machine{CPU: unknown, Cores: runtime.NumCPU(), Memory: unknown, Kernel: unknown, Go: runtime.Version(), Disk: disk(dir), Load: unknown}
+	var u unix.Utsname
+	if unix.Uname(&u) == nil {
+		m.Kernel = unix.ByteSliceToString(u.Release[:])
 	}
-	var u syscall.Utsname
-	if syscall.Uname(&u) == nil {
-		m.Kernel = cString(u.Release[:])
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return m
 	}
-	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
-		m.Load = strings.Fields(string(b) + " unknown")[0]
+	if cpus, err := fs.CPUInfo(); err == nil && len(cpus) > 0 {
+		m.CPU = cmp.Or(cpus[0].ModelName, unknown)
+	}
+	if memory, err := fs.Meminfo(); err == nil && memory.MemTotal != nil {
+		m.Memory = fmt.Sprintf("%d kB", *memory.MemTotal)
+	}
+	if load, err := fs.LoadAvg(); err == nil {
+		m.Load = fmt.Sprintf("%.2f", load.Load1)
 	}
 	return m
 }
 
-func cString(chars []int8) string {
-	var b strings.Builder
-	for _, c := range chars {
-		if c == 0 {
-			break
-		}
-		b.WriteByte(byte(c))
-	}
-	return b.String()
-}
-
-// procField returns the value of the first "name : value" line in a /proc file.
-func procField(path, name string) string {
-	f, err := os.Open(path)
-	if err != nil {
-		return "unknown"
-	}
-	defer func() { _ = f.Close() }()
-	for s := bufio.NewScanner(f); s.Scan(); {
-		if k, v, ok := strings.Cut(s.Text(), ":"); ok && strings.TrimSpace(k) == name {
-			return strings.TrimSpace(v)
-		}
-	}
-	return "unknown"
-}
-
 // disk describes the mount that contains dir, found by the longest matching mount point.
 func disk(dir string) string {
-	b, err := os.ReadFile("/proc/mounts")
+	mounts, err := procfs.GetMounts()
 	if err != nil {
-		return "unknown"
+		return unknown
 	}
-	best, found := "", "unknown"
-	for line := range strings.Lines(string(b)) {
-		f := strings.Fields(line)
-		if len(f) < 3 || len(f[1]) < len(best) {
-			continue
-		}
-		if f[1] == "/" || dir == f[1] || strings.HasPrefix(dir, f[1]+"/") {
-			best, found = f[1], f[0]+" ("+f[2]+")"
+	best, found := "", unknown
+	for _, m := range mounts {
+		contains := m.MountPoint == "/" || dir == m.MountPoint || strings.HasPrefix(dir, m.MountPoint+"/")
+		if contains && len(m.MountPoint) >= len(best) {
+			best, found = m.MountPoint, m.Source+" ("+m.FSType+")"
 		}
 	}
 	return found

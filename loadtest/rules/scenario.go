@@ -22,9 +22,10 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -39,12 +40,12 @@ var Parts = []string{"change", "https", "start"}
 
 // run is one run of the scenario.
 type run struct {
-	env *harness.Env
+	env *bench.Env
 	rep *report.Report
 }
 
 // Run runs the scenario and adds its checks to rep. An error aborts the scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for i, measure := range []func(context.Context) error{r.change, r.https, r.start} {
 		if !e.Wants(Parts[i]) {
@@ -67,7 +68,7 @@ const (
 // change measures the time from committing a tenant's change until all nodes acknowledge it. The tenant has no traffic,
 // so the change skips the canary and goes to all nodes at once, as it would after a bake.
 func (r *run) change(ctx context.Context) error {
-	n, rounds := harness.Pick(r.env, 1000, 200, 5), harness.Pick(r.env, 20, 5, 1)
+	n, rounds := bench.Pick(r.env, 1000, 200, 5), bench.Pick(r.env, 20, 5, 1)
 	delays, err := r.measure(ctx, "change", n, rounds, nil)
 	if err != nil {
 		return err
@@ -79,7 +80,7 @@ func (r *run) change(ctx context.Context) error {
 
 // https repeats the measurement of change without NATS.
 func (r *run) https(ctx context.Context) error {
-	n, rounds := harness.Pick(r.env, 1000, 200, 5), harness.Pick(r.env, 2, 1, 1)
+	n, rounds := bench.Pick(r.env, 1000, 200, 5), bench.Pick(r.env, 2, 1, 1)
 	delays, err := r.measure(ctx, "https", n, rounds, func(o *session.Options) { o.Bus = unreachableBus{} })
 	if err != nil {
 		return err
@@ -99,12 +100,13 @@ func (unreachableBus) Publish(string, []byte) error                      { retur
 func (unreachableBus) Request(context.Context, string, []byte) (session.Reply, error) {
 	return session.Reply{}, errUnreachable
 }
+
 func (unreachableBus) PublishEvent(context.Context, string, string, []byte) error {
 	return errUnreachable
 }
 
 // measure returns the delay between each change's commit and each node's acknowledgment.
-func (r *run) measure(ctx context.Context, name string, n, rounds int, configure func(*session.Options)) (delays harness.Samples, err error) {
+func (r *run) measure(ctx context.Context, name string, n, rounds int, configure func(*session.Options)) (delays bench.Samples, err error) {
 	m, err := r.env.StartMembers(ctx, name, 3)
 	if err != nil {
 		return nil, err
@@ -118,7 +120,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, configure
 		return nil, err
 	}
 	r.env.Logf("%s: enrolling %d nodes", name, n)
-	all, err := m.Simulate(ctx, n, configure)
+	all, err := r.env.Simulate(ctx, m, n, configure)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +144,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, configure
 
 // changes makes and observes each change in a separate process, so that it does not compete with the simulated nodes
 // for scheduling.
-func (r *run) changes(ctx context.Context, m *harness.Members, n, rounds int) (delays harness.Samples, err error) {
+func (r *run) changes(ctx context.Context, m *localfleet.Members, n, rounds int) (delays bench.Samples, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("locate executable: %w", err)
@@ -160,7 +162,7 @@ func (r *run) changes(ctx context.Context, m *harness.Members, n, rounds int) (d
 		if err != nil {
 			return nil, err
 		}
-		var samples harness.Samples
+		var samples bench.Samples
 		if err := json.Unmarshal(out, &samples); err != nil {
 			return nil, fmt.Errorf("decode change latencies: %w", err)
 		}
@@ -197,13 +199,13 @@ func (c Change) Run(ctx context.Context, w io.Writer) error {
 }
 
 // changeRule adds a rule and returns the delay until each of n nodes acknowledged it.
-func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays harness.Samples, err error) {
+func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays bench.Samples, err error) {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: fmt.Sprintf("needle%d", i), AttackType: fleet.AttackSQLi}
 	if _, err := client.Post[fleet.Rule](ctx, cl, "/v1/tenants/"+string(tenant)+"/rules", apiv1.RuleCreate{Spec: spec}); err != nil {
 		return nil, err
 	}
 	committed := time.Now()
-	return delays, harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+	return delays, localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
 		s, err := client.Get[apiv1.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"summary": {"true"}})
 		if err != nil {
 			return err
@@ -224,14 +226,14 @@ const rulesEach = 20
 // start measures a node's startup time from disk and its memory use with many tenants, and how many blobs it fetches
 // when one tenant changes a rule.
 func (r *run) start(ctx context.Context) (err error) {
-	tenants := harness.Pick(r.env, 10_000, 2_000, 20)
+	tenants := bench.Pick(r.env, 10_000, 2_000, 20)
 	m, err := r.env.NewMembers(ctx, "start")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.Stop(context.WithoutCancel(ctx))) }()
 	r.env.Logf("start: %d tenants with %d rules each", tenants, rulesEach)
-	if err := m.All[0].Seed(ctx, func(s *state.Store) error { seed(s, tenants); return nil }); err != nil {
+	if err := r.env.Seed(ctx, m.All[0], func(s *state.Store) error { seed(s, tenants); return nil }); err != nil {
 		return err
 	}
 	if err := m.Grow(ctx, 1); err != nil {
@@ -265,7 +267,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err := n.Restart(); err != nil {
 		return err
 	}
-	if err := harness.Until(ctx, time.Minute, 20*time.Millisecond, n.Ready); err != nil {
+	if err := localfleet.Until(ctx, time.Minute, 20*time.Millisecond, n.Ready); err != nil {
 		return err
 	}
 	elapsed := time.Since(restarted)
@@ -299,8 +301,8 @@ func seed(s *state.Store, tenants int) {
 }
 
 // blobsFetched returns the number of blobs that the worker has fetched since it started.
-func blobsFetched(ctx context.Context, n *harness.Node) (total float64, err error) {
-	err = harness.Scrape(ctx, n.Admin(), func(name, _ string, v float64) {
+func blobsFetched(ctx context.Context, n *localfleet.Node) (total float64, err error) {
+	err = bench.Scrape(ctx, n.Admin(), func(name, _ string, v float64) {
 		if name == "edgefleet_node_blobs_total" {
 			total += v
 		}

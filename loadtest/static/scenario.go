@@ -8,9 +8,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -68,14 +69,14 @@ func (c *nodeTraffic) stop(node int) {
 }
 
 // Run runs the scenario and adds its checks to rep.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
+	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
 	c := &nodeTraffic{generators: make([]*loadgen.Generator, nodes)}
-	if c.site, err = f.OpenSite(ctx, rate); err != nil {
+	if c.site, err = bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site"}, rate); err != nil {
 		return err
 	}
 	if err := release(ctx, e, f); err != nil {
@@ -112,7 +113,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 }
 
 // release rolls out a release. After a restart, the nodes must find and verify it on disk without the control plane.
-func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
+func release(ctx context.Context, e *bench.Env, f *localfleet.Fleet) error {
 	const version = "1.0.1"
 	e.Logf("release %s", version)
 	if err := f.Releases.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120}); err != nil {
@@ -129,8 +130,8 @@ func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
 }
 
 // restart restarts the nodes in sequence, alternating between graceful restarts and power cycles.
-func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *nodeTraffic) (n int, slowest time.Duration, err error) {
-	for range harness.Pick(e, 20, 2, 1) {
+func restart(ctx context.Context, e *bench.Env, f *localfleet.Fleet, c *nodeTraffic) (n int, slowest time.Duration, err error) {
+	for range bench.Pick(e, 20, 2, 1) {
 		for i, node := range f.Nodes {
 			c.stop(i)
 			if n%2 == 0 {
@@ -142,7 +143,7 @@ func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *nodeTraff
 				return n, slowest, err
 			}
 			since := time.Now()
-			if err := harness.Until(ctx, startTimeout, 50*time.Millisecond, c.siteAt(i).Check); err != nil {
+			if err := localfleet.Until(ctx, startTimeout, 50*time.Millisecond, c.siteAt(i).Check); err != nil {
 				return n, slowest, fmt.Errorf("%s does not serve without a control plane: %w", node.ID, err)
 			}
 			elapsed := time.Since(since)
@@ -156,7 +157,7 @@ func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *nodeTraff
 }
 
 // recoverFleet starts the members and returns the time until all nodes serve a newly added site and have converged.
-func recoverFleet(ctx context.Context, f *harness.Fleet) (time.Duration, error) {
+func recoverFleet(ctx context.Context, f *localfleet.Fleet) (time.Duration, error) {
 	since := time.Now()
 	for _, m := range f.Members.All {
 		if err := m.Launch(); err != nil {
@@ -168,7 +169,7 @@ func recoverFleet(ctx context.Context, f *harness.Fleet) (time.Duration, error) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
-	if _, err := f.OpenSiteAs(ctx, "new.site.example", rate); err != nil {
+	if _, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "new.site.example", Tenant: "site"}, rate); err != nil {
 		return time.Since(since), err
 	}
 	err := f.Members.WaitConverged(ctx, nodes)

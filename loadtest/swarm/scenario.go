@@ -20,11 +20,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -99,9 +100,9 @@ func (s *supervisor) currentReport() *fleet.SupervisorReport {
 }
 
 // Run runs the scenario and adds its checks to rep.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	n := cmp.Or(e.Nodes, harness.Pick(e, 1000, 200, 20))
-	m, err := e.NewMembersWith(ctx, "swarm", harness.ClusterOptions{Heartbeat: heartbeat(n)})
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
+	n := cmp.Or(e.Nodes, bench.Pick(e, 1000, 200, 20))
+	m, err := e.NewMembersWith(ctx, "swarm", localfleet.ClusterOptions{Heartbeat: heartbeat(n)})
 	if err != nil {
 		return err
 	}
@@ -153,10 +154,10 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 }
 
 // startNodes enrolls n nodes and runs their sessions until the returned function is called.
-func startNodes(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*supervisor, func() error, error) {
+func startNodes(ctx context.Context, e *bench.Env, m *localfleet.Members, n int) ([]*supervisor, func() error, error) {
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
-	all, err := m.Simulate(ctx, n, func(o *session.Options) {
+	all, err := e.Simulate(ctx, m, n, func(o *session.Options) {
 		s := &supervisor{node: o.Node, manifests: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
 		o.Serving, o.SupervisorReport, o.OnMemberMessage = func() bool { return true }, s.currentReport, s.handleManifests
 		mu.Lock()
@@ -171,7 +172,7 @@ func startNodes(ctx context.Context, e *harness.Env, m *harness.Members, n int) 
 	var supervisors []*supervisor
 	e.Logf("starting sessions")
 	for _, s := range all {
-		harness.Pause(ctx, arrival)
+		bench.Pause(ctx, arrival)
 		h := byNode[s.Node]
 		h.keys = s.ManifestKeys
 		supervisors = append(supervisors, h)
@@ -202,18 +203,18 @@ func (o *usage) count(name, labels string, v float64) {
 	}
 }
 
-func measureUsage(ctx context.Context, m *harness.Members) (o usage, err error) {
+func measureUsage(ctx context.Context, m *localfleet.Members) (o usage, err error) {
 	for _, member := range m.All {
-		used, err := harness.CPUTimeOf(member.PID())
+		used, err := localfleet.CPUTimeOf(member.PID())
 		if err != nil {
 			return o, err
 		}
-		memory, err := harness.MemoryOf(member.PID())
+		memory, err := localfleet.MemoryOf(member.PID())
 		if err != nil {
 			return o, err
 		}
 		o.cpuTime, o.memory = o.cpuTime+used, max(o.memory, memory)
-		if err := harness.Scrape(ctx, member.Admin(), o.count); err != nil {
+		if err := bench.Scrape(ctx, member.Admin(), o.count); err != nil {
 			return o, err
 		}
 	}
@@ -224,7 +225,7 @@ func measureUsage(ctx context.Context, m *harness.Members) (o usage, err error) 
 
 // addChecks adds the results to rep.
 func addChecks(rep *report.Report, supervisors []*supervisor, r fleet.NodeRollout, elapsed time.Duration, before, after usage) {
-	var delays harness.Samples
+	var delays bench.Samples
 	errNote := ""
 	for _, h := range supervisors {
 		h.mu.Lock()
@@ -257,7 +258,7 @@ func bound(nodes int) report.Bound {
 	return report.AtMost(1)
 }
 
-func post(ctx context.Context, m *harness.Members, path string, in any) error {
+func post(ctx context.Context, m *localfleet.Members, path string, in any) error {
 	cl, err := m.Client()
 	if err != nil {
 		return err
@@ -266,13 +267,13 @@ func post(ctx context.Context, m *harness.Members, path string, in any) error {
 }
 
 // broadcast measures the delivery of one change to all nodes at once.
-func broadcast(ctx context.Context, m *harness.Members, rep *report.Report, supervisors []*supervisor) error {
+func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, supervisors []*supervisor) error {
 	start := time.Now()
 	if err := post(ctx, m, "/v1/tenants/"+tenant+"/rules", apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
 		return err
 	}
-	var delays harness.Samples
-	err := harness.Until(ctx, timeout, time.Second, func(context.Context) error {
+	var delays bench.Samples
+	err := localfleet.Until(ctx, timeout, time.Second, func(context.Context) error {
 		for _, s := range supervisors[len(delays):] {
 			h, _ := fleet.NodeObserved{Manifests: s.manifests()}.Manifest(fleet.ManifestRuleset)
 			if h.Reason != "" || h.AppliedAt.Before(start) {

@@ -9,9 +9,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -43,8 +44,8 @@ type part struct {
 
 // Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
 // scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
-	for i, p := range []part{{fleet.ModeBlock, 200, harness.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, harness.Pick(e, 30, 3, 3)}} {
+func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
+	for i, p := range []part{{fleet.ModeBlock, 200, bench.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, bench.Pick(e, 30, 3, 3)}} {
 		if !e.Wants(Parts[i]) {
 			continue
 		}
@@ -55,20 +56,20 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	return nil
 }
 
-func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name string) (err error) {
-	f, err := e.StartFleet(ctx, name, harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
+func (p part) run(ctx context.Context, e *bench.Env, rep *report.Report, name string) (err error) {
+	f, err := e.StartFleet(ctx, name, localfleet.FleetOptions{Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
 	// headroom, because clients wait for responses
-	site, err := f.OpenSiteFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2)
+	site, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2)
 	if err != nil {
 		return err
 	}
 	e.Logf("starting traffic")
 	traffic := loadgen.Start(ctx, site)
-	harness.Pause(ctx, harness.Pick(e, baselineTime, baselineTime/2, time.Second))
+	bench.Pause(ctx, bench.Pick(e, baselineTime, baselineTime/2, time.Second))
 	before := traffic.Take()
 	start := time.Now()
 	upgrades, err := releases(ctx, e, f, cmp.Or(e.Upgrades, p.upgrades))
@@ -85,7 +86,7 @@ var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 1
 const rolloutTimeout = 3 * time.Minute
 
 // releases rolls out releases until the given number of node upgrades is reached.
-func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades int) (n int, err error) {
+func releases(ctx context.Context, e *bench.Env, f *localfleet.Fleet, upgrades int) (n int, err error) {
 	if err := f.Releases.SetPolicy(ctx, policy); err != nil {
 		return 0, err
 	}
@@ -114,7 +115,7 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 
 // addChecks adds the results to rep.
 func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []loadgen.Outcome) {
-	var all, baseline harness.Samples
+	var all, baseline bench.Samples
 	failed, goingAway, done, errNote := 0, 0, 0, ""
 	for i, o := range during {
 		failed, goingAway, done = failed+o.Failed, goingAway+o.GoingAway, done+len(o.Latencies)
@@ -128,5 +129,5 @@ func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed
 	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("no retries; %d WebSockets were closed with 1001 when their worker exited%s", goingAway, errNote))
 	rep.Add(prefix+"requests during upgrades", float64(done)/elapsed.Seconds(), "/s", report.AtLeast(float64(p.rate)), "in mode "+string(p.mode)+"; excluding uploads and WebSockets")
 	with, without := all.Sorted().Quantile(0.99), baseline.Sorted().Quantile(0.99)
-	rep.Add(prefix+"p99 added by upgrades", harness.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", harness.Millis(with), harness.Millis(without)))
+	rep.Add(prefix+"p99 added by upgrades", bench.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", bench.Millis(with), bench.Millis(without)))
 }

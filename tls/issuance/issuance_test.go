@@ -23,6 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/issuance"
+	"github.com/edgefleet/edgefleet/tls/issuance/pebble"
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 )
 
@@ -110,7 +111,7 @@ func setupPebble(t *testing.T, rejectNonces int) (*fakeEdge, *pebbletest.Pebble)
 	go func() { _ = server.ActivateAndServe() }()
 	<-started
 	t.Cleanup(func() { _ = server.Shutdown() })
-	return e, pebbletest.Start(t, pebbletest.Options{
+	return e, pebbletest.Start(t, pebble.Options{
 		Resolver: l.Addr().String(), HTTPPort: web.Listener.Addr().(*net.TCPAddr).Port, RejectNonces: rejectNonces,
 	})
 }

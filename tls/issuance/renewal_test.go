@@ -15,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/issuance"
+	"github.com/edgefleet/edgefleet/tls/issuance/pebble"
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 )
 
@@ -65,7 +66,7 @@ func TestRenewal_WindowAndReplaces(t *testing.T) {
 
 func TestIssue_ExternalAccountBinding(t *testing.T) {
 	const key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
-	ca := pebbletest.Start(t, pebbletest.Options{Resolver: "127.0.0.1:1", HTTPPort: 1, ExternalAccounts: map[string]string{"kid-1": key}})
+	ca := pebbletest.Start(t, pebble.Options{Resolver: "127.0.0.1:1", HTTPPort: 1, ExternalAccounts: map[string]string{"kid-1": key}})
 	for _, tc := range []struct {
 		name, wantErr string
 		account       *issuance.ExternalAccount

@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
+	"github.com/edgefleet/edgefleet/tls/issuance/pebble"
 )
 
 // watchExclusions returns a channel of the challenges that exclude nodes from DNS.
@@ -145,7 +145,7 @@ func TestChallenge_WildcardUsesDNS01(t *testing.T) {
 }
 
 func TestOrder_BadNoncesAndSlowValidation(t *testing.T) {
-	w := newFixtureWith(t, pebbletest.Options{RejectNonces: 20, Slow: true})
+	w := newFixtureWith(t, pebble.Options{RejectNonces: 20, Slow: true})
 	w.background(w.loop(nil).Run)
 	var names []fleet.HostName
 	for i, label := range []string{"la", "lb", "lc"} {

@@ -31,6 +31,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/certstore"
 	"github.com/edgefleet/edgefleet/tls/issuance"
+	"github.com/edgefleet/edgefleet/tls/issuance/pebble"
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -196,7 +197,7 @@ func newRaftFixture(t *testing.T) *raftFixture {
 	}
 	w.do(command.ClusterInit{Cluster: cluster, Member: fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "root", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)}})
 	w.do(command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Name: "acme", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
-	w.ca = pebbletest.Start(t, pebbletest.Options{Resolver: w.dns(), HTTPPort: 1})
+	w.ca = pebbletest.Start(t, pebble.Options{Resolver: w.dns(), HTTPPort: 1})
 	return w
 }
 

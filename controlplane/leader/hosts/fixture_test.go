@@ -32,6 +32,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/alpn"
 	"github.com/edgefleet/edgefleet/tls/certstore"
 	"github.com/edgefleet/edgefleet/tls/issuance"
+	"github.com/edgefleet/edgefleet/tls/issuance/pebble"
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -57,11 +58,11 @@ var edgeAddrs = map[fleet.NodeID]netip.Addr{"n1": netip.MustParseAddr("127.0.0.1
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	return newFixtureWith(t, pebbletest.Options{})
+	return newFixtureWith(t, pebble.Options{})
 }
 
 // newFixtureWith is like newFixture with custom CA options.
-func newFixtureWith(t *testing.T, ca pebbletest.Options) *fixture {
+func newFixtureWith(t *testing.T, ca pebble.Options) *fixture {
 	t.Helper()
 	var nodes []fleet.Node
 	for id, a := range edgeAddrs {

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -45,7 +46,7 @@ func newRootCommand() *cobra.Command {
 		SilenceUsage:  true,
 	}
 	dir := root.PersistentFlags().String("dir", ".devfleet", "directory for the fleet's data, configuration and logs")
-	root.AddCommand(newUpCommand(dir), newStatusCommand(dir), newLogsCommand(dir), newDNSCommand(dir), newReleaseCommand(dir), newOriginCommand())
+	root.AddCommand(newUpCommand(dir), newStatusCommand(dir), newLogsCommand(dir), newDNSCommand(dir), newReleaseCommand(dir), newOriginCommand(), localfleet.NewPebbleCommand())
 	for verb, short := range map[string]string{
 		"kill":   "Kill a process with SIGKILL (a node's worker exits with its supervisor)",
 		"pause":  "Pause a process and its children with SIGSTOP",

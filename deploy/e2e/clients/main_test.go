@@ -64,7 +64,7 @@ func TestMain(m *testing.M) {
 }
 
 func startFleet() (*edge, error) {
-	err := testenv.Build(context.Background(), workDir, "../../cmd/devfleet", "github.com/letsencrypt/pebble/v2/cmd/pebble",
+	err := testenv.Build(context.Background(), workDir, "../../cmd/devfleet",
 		"../../../controlplane/cmd/controlplane", "../../../controlplane/cmd/fleetctl",
 		"../../../edgenode/cmd/edgenode", "../../../edgenode/cmd/edgesupervisor")
 	if err != nil {

@@ -78,7 +78,7 @@ func TestControlPlaneScenario(t *testing.T) {
 	if b, err := os.ReadFile(file); err != nil || string(b) != stdout {
 		t.Errorf("report file differs from standard output: %v", err)
 	}
-	left, err := filepath.Glob(filepath.Join(data, "edgefleet-loadtest-*"))
+	left, err := filepath.Glob(filepath.Join(data, "edgefleet-localfleet-*"))
 	if err != nil || len(left) > 0 {
 		t.Errorf("leftover directories: %v %v", left, err)
 	}
@@ -112,7 +112,7 @@ func TestHostsScenario(t *testing.T) {
 			t.Errorf("check %q is %+v\n%s", want, c, stderr)
 		}
 	}
-	left, err := filepath.Glob(filepath.Join(data, "edgefleet-loadtest-*"))
+	left, err := filepath.Glob(filepath.Join(data, "edgefleet-localfleet-*"))
 	if err != nil || len(left) > 0 {
 		t.Errorf("leftover directories: %v %v", left, err)
 	}

@@ -16,13 +16,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/buildinfo"
 	"github.com/edgefleet/edgefleet/fleet/sys/program"
-	"github.com/edgefleet/edgefleet/loadtest/ca"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/controlplane"
 	"github.com/edgefleet/edgefleet/loadtest/events"
-	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/loadtest/hosts"
 	"github.com/edgefleet/edgefleet/loadtest/leaderkill"
 	"github.com/edgefleet/edgefleet/loadtest/log"
@@ -47,7 +47,7 @@ func main() {
 type scenario struct {
 	name, description string
 	parts             []string
-	run               func(ctx context.Context, e *harness.Env, rep *report.Report) error
+	run               func(ctx context.Context, e *bench.Env, rep *report.Report) error
 	// shortTimeout limits a run with --short.
 	shortTimeout time.Duration
 }
@@ -73,7 +73,7 @@ func newRootCommand() *cobra.Command {
 		Long: "Run load scenarios against the real binaries on this machine and check their results.\n\n" +
 			"Exit codes: 0 if all checks pass, 1 if a check fails or the scenario aborts, 2 for a usage error.",
 	}
-	root.AddCommand(newListCommand(), newRunCommand(), newMemberCommand(), newTLSServerCommand(), newHandshakesCommand(), newChangeCommand(), newCACommand())
+	root.AddCommand(newListCommand(), newRunCommand(), newMemberCommand(), newTLSServerCommand(), newHandshakesCommand(), newChangeCommand(), localfleet.NewPebbleCommand())
 	return root
 }
 
@@ -100,7 +100,7 @@ const (
 )
 
 func newRunCommand() *cobra.Command {
-	var o harness.Options
+	var o bench.Options
 	var format, out string
 	cmd := &cobra.Command{
 		Use: "run SCENARIO", Short: "Run a scenario and check its results against their bounds",
@@ -153,10 +153,10 @@ func newRunCommand() *cobra.Command {
 	f.StringSliceVar(&o.Only, "only", nil, "run only these parts (see 'loadtest list')")
 	f.IntVar(&o.Nodes, "nodes", 0, "number of simulated nodes for swarm (default 1000, or 200 with --short)")
 	f.IntVar(&o.Upgrades, "upgrades", 0, "number of upgrades in each part of upgrade (default 300 with the WAF and 30 without)")
-	f.StringVar(&o.Dir, "dir", "", "parent directory for the run's data (default: the system's temporary directory)")
-	f.StringVar(&o.Binaries, "binaries", "", "directory of the Edgefleet binaries (default: the directory of this executable)")
+	f.StringVar(&o.Fleet.Dir, "dir", "", "parent directory for the run's data (default: the system's temporary directory)")
+	f.StringVar(&o.Fleet.Binaries, "binaries", "", "directory of the Edgefleet binaries (default: the directory of this executable)")
 	f.StringVar(&o.Baseline, "baseline", "", "directory of binaries from another commit for overload to compare against")
-	f.BoolVar(&o.Keep, "keep", false, "keep data and logs after the run")
+	f.BoolVar(&o.Fleet.Keep, "keep", false, "keep data and logs after the run")
 	f.StringVar(&o.Profile, "profile", "", "write CPU profiles of members and nodes under load to this directory")
 	// fails only for an unknown flag
 	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
@@ -182,14 +182,14 @@ func findScenario(args, only []string) (scenario, error) {
 }
 
 // runScenario runs a scenario. If it fails, the report, when not nil, contains the results so far.
-func runScenario(ctx context.Context, s scenario, o harness.Options) (rep *report.Report, err error) {
+func runScenario(ctx context.Context, s scenario, o bench.Options) (rep *report.Report, err error) {
 	timeout := runTimeout
 	if o.Short {
 		timeout = s.shortTimeout
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fleet.NewError(fleet.ErrTimeout, "", "%s did not finish within %s: the machine may be overloaded or a process may be hung", s.name, timeout))
 	defer cancel()
-	e, err := harness.Open(o)
+	e, err := bench.Open(o)
 	if err != nil {
 		return nil, err
 	}
@@ -309,27 +309,5 @@ func newChangeCommand() *cobra.Command {
 	f.StringVar(&c.Token, "token", "", "API token")
 	f.IntVar(&c.Nodes, "nodes", 1, "number of nodes")
 	f.IntVar(&c.Number, "number", 0, "sequence number of the change")
-	return cmd
-}
-
-// newCACommand returns the internal command that runs the test CA.
-func newCACommand() *cobra.Command {
-	var o ca.Options
-	cmd := &cobra.Command{
-		Use: "ca", Short: "Run the test ACME CA (Pebble)", Args: program.NoArguments, Hidden: true,
-		Example: "  loadtest ca --listen 127.0.0.1:14000 --management 127.0.0.1:15000 --cert tls.crt --key tls.key --resolver 127.0.0.1:53",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return ca.Run(cmd.Context(), o)
-		},
-	}
-	f := cmd.Flags()
-	f.StringVar(&o.Listen, "listen", "", "address of the ACME server")
-	f.StringVar(&o.Management, "management", "", "address of the management server")
-	f.StringVar(&o.Cert, "cert", "", "certificate")
-	f.StringVar(&o.Key, "key", "", "private key file")
-	f.StringVar(&o.Resolver, "resolver", "", "DNS server for validation")
-	f.IntVar(&o.HTTPPort, "http-port", 80, "port for HTTP-01 validation")
-	f.IntVar(&o.TLSPort, "tls-port", 443, "port for TLS-ALPN-01 validation")
-	f.DurationVar(&o.Validity, "validity", 90*24*time.Hour, "certificate lifetime")
 	return cmd
 }

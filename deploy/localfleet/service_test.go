@@ -1,10 +1,11 @@
-package devfleet_test
+package localfleet
 
 import (
 	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,18 +16,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // envParent makes the test binary start a child, print its pid and wait to be killed.
-const envParent = "DEVFLEET_TEST_PARENT"
+const envParent = "LOCALFLEET_TEST_PARENT"
 
 func TestMain(m *testing.M) {
 	if log := os.Getenv(envParent); log != "" {
-		start, _ := devfleet.NewTestLauncher()
-		p := devfleet.NewTestProcess("child", log, nil, "sleep", "60")
-		if err := start(p); err != nil {
+		p := &Service{Command: Command{Name: "child", Path: "sleep", Args: []string{"60"}, LogFile: log}}
+		if err := p.Start(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -39,16 +39,26 @@ func TestMain(m *testing.M) {
 // eventually waits until check returns nil.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	if err := devfleet.Poll(ctx, 5*time.Millisecond, func(context.Context) error { return check() }); err != nil {
-		t.Fatal(err)
+	testenv.Poller{Timeout: 10 * time.Second, Interval: 5 * time.Millisecond}.EventuallySucceeds(t, "process state", check)
+}
+
+// alive reports whether a process exists and is not a zombie.
+func alive(pid int) bool {
+	s, err := readStat(pid)
+	return err == nil && !isDead(s)
+}
+
+// childStates returns the pids and states of the live descendants of a process.
+func childStates(pid int) (pids []int, states string) {
+	for _, d := range descendants(pid) {
+		pids, states = append(pids, d.PID), states+d.State
 	}
+	return pids, states
 }
 
 func hasExited(pid int) func() error {
 	return func() error {
-		if devfleet.Alive(pid) {
+		if alive(pid) {
 			return fmt.Errorf("process %d is alive", pid)
 		}
 		return nil
@@ -56,39 +66,23 @@ func hasExited(pid int) func() error {
 }
 
 // startProcess starts a process. The process and its descendants are killed when the test ends.
-func startProcess(t *testing.T, argv ...string) *devfleet.TestProcess {
+func startProcess(t *testing.T, argv ...string) *Service {
 	t.Helper()
-	start, end := devfleet.NewTestLauncher()
 	id := t.Name()
-	path, err := exec.LookPath(argv[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	argv[0] = path
-	p := devfleet.NewTestProcess("p1", filepath.Join(t.TempDir(), "log"), []string{devfleet.EnvID + "=" + id}, argv...)
-	if err := start(p); err != nil {
+	p := &Service{Command: Command{Name: "p1", Path: argv[0], Args: argv[1:], Env: []string{EnvID + "=" + id}}}
+	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := devfleet.KillMarked(context.WithoutCancel(t.Context()), id); err != nil {
+		if err := KillMarked(context.WithoutCancel(t.Context()), id); err != nil {
 			t.Error(err)
 		}
-		waitReaped(t, p)
-		end()
+		eventually(t, inState(p, Stopped, Crashed))
 	})
 	return p
 }
 
-// waitReaped waits until p has been reaped. It works after the test's context is canceled.
-func waitReaped(t *testing.T, p *devfleet.TestProcess) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Second)
-	defer cancel()
-	if err := devfleet.Poll(ctx, 5*time.Millisecond, func(context.Context) error { return inState(p, devfleet.Stopped, devfleet.Crashed)() }); err != nil {
-		t.Error(err)
-	}
-}
-
-func inState(p *devfleet.TestProcess, want ...devfleet.ProcessState) func() error {
+func inState(p *Service, want ...ProcessState) func() error {
 	return func() error {
 		s := p.Status()
 		if slices.Contains(want, s.State) {
@@ -98,43 +92,43 @@ func inState(p *devfleet.TestProcess, want ...devfleet.ProcessState) func() erro
 	}
 }
 
-func TestProcess_KillAndRestart(t *testing.T) {
+func TestService_KillAndRestart(t *testing.T) {
 	p := startProcess(t, "sleep", "60")
 	first := p.Status().PID
-	if err := p.Restart(); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "already running") {
+	if err := p.Start(); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "already running") {
 		t.Errorf("second start: %v", err)
 	}
 	if err := p.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if s := p.Status(); s.State != devfleet.Stopped || s.PID != 0 || s.Exit != "signal: killed" {
+	if s := p.Status(); s.State != Stopped || s.PID != 0 || s.Exit != "signal: killed" {
 		t.Errorf("after kill: %+v", s)
 	}
 	if err := p.Kill(t.Context()); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "is stopped") {
 		t.Errorf("second kill: %v", err)
 	}
-	if err := p.Restart(); err != nil {
+	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if s := p.Status(); s.State != devfleet.Running || s.PID == first {
+	if s := p.Status(); s.State != Running || s.PID == first {
 		t.Errorf("after restart: got %+v, want running with a pid other than %d", s, first)
 	}
 }
 
-func TestProcess_UnexpectedExitIsCrash(t *testing.T) {
+func TestService_UnexpectedExitIsCrash(t *testing.T) {
 	p := startProcess(t, "sh", "-c", "exit 3")
-	eventually(t, inState(p, devfleet.Crashed))
+	eventually(t, inState(p, Crashed))
 	if s := p.Status(); s.Exit != "exit status 3" {
 		t.Errorf("exit: %q", s.Exit)
 	}
 }
 
-func TestProcess_PauseIncludesChildren(t *testing.T) {
+func TestService_PauseIncludesChildren(t *testing.T) {
 	p := startProcess(t, "sh", "-c", "sleep 60 & wait")
 	pid := p.Status().PID
 	children := func(want string) func() error {
 		return func() error {
-			if _, states := devfleet.Children(pid); states != want {
+			if _, states := childStates(pid); states != want {
 				return fmt.Errorf("got child states %q, want %q", states, want)
 			}
 			return nil
@@ -154,7 +148,7 @@ func TestProcess_PauseIncludesChildren(t *testing.T) {
 	eventually(t, children("S"))
 }
 
-func TestProcess_StopWhilePaused(t *testing.T) {
+func TestService_StopWhilePaused(t *testing.T) {
 	p := startProcess(t, "sleep", "60")
 	if err := p.Pause(); err != nil {
 		t.Fatal(err)
@@ -162,15 +156,15 @@ func TestProcess_StopWhilePaused(t *testing.T) {
 	if err := p.Stop(t.Context(), 10*time.Second); err != nil {
 		t.Fatal(err)
 	}
-	if s := p.Status(); s.State != devfleet.Stopped || s.Exit != "signal: terminated" {
+	if s := p.Status(); s.State != Stopped || s.Exit != "signal: terminated" {
 		t.Errorf("after stop: %+v", s)
 	}
 }
 
-func TestProcess_KillReportsOrphan(t *testing.T) {
+func TestService_KillReportsOrphan(t *testing.T) {
 	p := startProcess(t, "sh", "-c", "sleep 60 & wait")
 	eventually(t, func() error {
-		if pids, _ := devfleet.Children(p.Status().PID); len(pids) != 1 {
+		if pids, _ := childStates(p.Status().PID); len(pids) != 1 {
 			return fmt.Errorf("children: %v", pids)
 		}
 		return nil
@@ -182,11 +176,11 @@ func TestProcess_KillReportsOrphan(t *testing.T) {
 	}
 }
 
-func TestProcess_StopEscalatesToKill(t *testing.T) {
+func TestService_StopEscalatesToKill(t *testing.T) {
 	p := startProcess(t, "sh", "-c", "trap '' TERM; sleep 60 & echo ready; wait; wait")
 	var child int
 	eventually(t, func() error {
-		pids, _ := devfleet.Children(p.Status().PID)
+		pids, _ := childStates(p.Status().PID)
 		if len(pids) != 1 {
 			return fmt.Errorf("children: %v", pids)
 		}
@@ -198,10 +192,10 @@ func TestProcess_StopEscalatesToKill(t *testing.T) {
 		t.Errorf("stop: %v", err)
 	}
 	eventually(t, hasExited(child))
-	eventually(t, inState(p, devfleet.Stopped))
+	eventually(t, inState(p, Stopped))
 }
 
-func TestProcess_DiesWithParent(t *testing.T) {
+func TestService_DiesWithParent(t *testing.T) {
 	parent := exec.CommandContext(t.Context(), os.Args[0])
 	parent.Env = append(os.Environ(), envParent+"="+filepath.Join(t.TempDir(), "log"))
 	parent.Stderr = os.Stderr
@@ -220,7 +214,7 @@ func TestProcess_DiesWithParent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !devfleet.Alive(child) {
+	if !alive(child) {
 		t.Fatalf("child %d never ran", child)
 	}
 	if err := parent.Process.Signal(syscall.SIGKILL); err != nil {
@@ -228,4 +222,27 @@ func TestProcess_DiesWithParent(t *testing.T) {
 	}
 	_ = parent.Wait() // always fails after SIGKILL
 	eventually(t, hasExited(child))
+}
+
+func TestPeerPID(t *testing.T) {
+	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = l.Close() }()
+	client, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = client.Close() }()
+	server, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = server.Close() }()
+	for executable, want := range map[string]int{filepath.Base(os.Args[0]): os.Getpid(), "other": 0} {
+		if got := PeerPID(server, executable); got != want {
+			t.Errorf("PeerPID(%q) = %d, want %d", executable, got, want)
+		}
+	}
 }

@@ -1,4 +1,4 @@
-package ca_test
+package pebble
 
 import (
 	"net/http"
@@ -7,8 +7,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/edgefleet/edgefleet/loadtest/ca"
 )
 
 // server counts concurrent requests. Each request blocks until leave is closed.
@@ -38,7 +36,7 @@ func (s *server) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 
 func TestSerialize_ExcludesOrdersFromAuthorizations(t *testing.T) {
 	s := &server{entered: make(chan string, 64), leave: make(chan struct{})}
-	h := ca.Serialize(s, func(string) bool { return false })
+	h := serialize(s, func(string) bool { return false })
 	var wg sync.WaitGroup
 	send := func(path string) {
 		wg.Go(func() {

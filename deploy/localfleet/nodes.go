@@ -1,17 +1,11 @@
-package harness
+package localfleet
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/http"
-	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
@@ -42,32 +36,22 @@ func (n *Node) Restart() error {
 
 // PowerCycle kills all of the node's processes at once and starts it again. It does not wait for the node to serve.
 func (n *Node) PowerCycle(ctx context.Context) error {
-	workers, err := childrenOf(n.PID())
-	if err != nil {
-		return fmt.Errorf("find workers of %s: %w", n.ID, err)
-	}
-	n.Kill()
-	for _, pid := range workers {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("kill worker %d of %s: %w", pid, n.ID, err)
-		}
+	if err := n.KillTree(); err != nil {
+		return err
 	}
 	if err := Until(ctx, stopGrace, 10*time.Millisecond, n.checkPortsFree); err != nil {
 		return err
 	}
-	n.Process, err = n.env.Start(n.command)
+	p, err := n.env.Start(n.command)
+	n.Process = p
 	return err
 }
 
 // checkPortsFree returns nil once the node's ports can be bound. A killed process keeps them briefly, unlike after a
 // real power loss.
 func (n *Node) checkPortsFree(ctx context.Context) error {
-	for _, port := range []string{strconv.Itoa(PortHTTPS), strconv.Itoa(PortHTTP), portAdmin} {
-		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(n.IP, port))
-		if err != nil {
-			return err
-		}
-		if err := l.Close(); err != nil {
+	for _, l := range TCPListeners(n.IP, PortHTTPS, PortHTTP, PortAdmin) {
+		if err := l.tryBind(ctx); err != nil {
 			return err
 		}
 	}
@@ -76,7 +60,7 @@ func (n *Node) checkPortsFree(ctx context.Context) error {
 
 // Ready returns nil once the worker serves HTTP. The supervisor owns the sockets, so the request blocks until then.
 func (n *Node) Ready(ctx context.Context) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(n.IP, strconv.Itoa(PortHTTP)), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+HostPort(n.IP, PortHTTP), http.NoBody)
 	if err != nil {
 		return err
 	}
@@ -102,37 +86,15 @@ func (n *Node) PeakMemory() (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0, fmt.Errorf("read status of process %d: %w", pid, err)
-	}
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	var kib int64
-	if _, err := fmt.Sscan(rest, &kib); err != nil {
-		return 0, fmt.Errorf("parse VmHWM of process %d: %w", pid, err)
-	}
-	return kib << 10, nil
-}
-
-// MemoryOf returns the resident memory of a process, in bytes.
-func MemoryOf(pid int) (int64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	if err != nil {
-		return 0, fmt.Errorf("read memory usage of process %d: %w", pid, err)
-	}
-	fields := strings.Fields(string(b))
-	if len(fields) < 2 {
-		return 0, fleet.NewError(fleet.ErrCorrupt, "process", "/proc/%d/statm has %d fields", pid, len(fields))
-	}
-	pages, err := strconv.ParseInt(fields[1], 10, 64)
-	return pages * int64(os.Getpagesize()), err
+	status, err := readStatus(pid)
+	return int64(status.VmHWM), err
 }
 
 // HTTPS returns the node's HTTPS address.
-func (n *Node) HTTPS() string { return net.JoinHostPort(n.IP, strconv.Itoa(PortHTTPS)) }
+func (n *Node) HTTPS() string { return HostPort(n.IP, PortHTTPS) }
 
 // Admin returns the base URL of the worker's admin endpoints.
-func (n *Node) Admin() string { return "http://" + net.JoinHostPort(n.IP, portAdmin) }
+func (n *Node) Admin() string { return "http://" + HostPort(n.IP, PortAdmin) }
 
 // StartNodes adds n edge nodes to a running cluster and waits until all are serving.
 func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
@@ -232,41 +194,26 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 	}
 	var members []string
 	for _, m := range c.All {
-		members = append(members, strconv.Quote(m.API()))
+		members = append(members, m.API())
 	}
-	resolver := c.All[0].DNS()
-	if c.opts.DNS != nil {
-		resolver = c.opts.DNS.Address()
+	config := NewNodeConfig(id, host, filepath.Join(c.env.Dir, c.name, id), members)
+	config.JoinTokenFile, config.Resolver = secret, c.All[0].DNS()
+	config.PollInterval, config.HeartbeatInterval, config.DrainTimeout, config.DNSDrainDelay = "5s", "1s", "2s", "1ms"
+	if c.Options.DNS != nil {
+		config.Resolver = c.Options.DNS.Address()
 	}
-	at := func(port string) string { return net.JoinHostPort(host, port) }
-	text := fmt.Sprintf(`data_dir: %s
-node: %s
-addresses: [%q]
-https_listen: %s
-http_listen: %s
-admin_listen: %s
-control_plane: [%s]
-join_token_file: %s
-poll_interval: 5s
-heartbeat_interval: 1s
-drain_timeout: 2s
-dns_drain_delay: 1ms
-resolver: %s
-`, filepath.Join(c.env.Dir, c.name, id), id, host, at(strconv.Itoa(PortHTTPS)), at(strconv.Itoa(PortHTTP)), at(portAdmin), strings.Join(members, ", "), secret, resolver)
 	if c.releases != nil {
-		text += fmt.Sprintf("updates_root_file: %s\nrelease_keys: [%q]\n", c.releases.Root(), release.EncodePublicKey(c.releases.Rules))
+		config.UpdatesRootFile = c.releases.Root()
+		config.ReleaseKeys = []string{release.EncodePublicKey(c.releases.Rules)}
 	}
-	config, err := c.env.WriteFile(c.name+"/"+id+".yaml", []byte(text))
-	if err != nil {
+	file := config.DataDir + ".yaml"
+	if err := WriteConfig(file, config); err != nil {
 		return nil, err
 	}
-	command := Command{Name: c.name + "-" + id, Path: binary, Args: []string{"run", "--config", config}}
+	command := Command{Name: c.name + "-" + id, Path: binary, Args: []string{"run", "--config", file}}
 	p, err := c.env.Start(command)
 	return &Node{ID: fleet.NodeID(id), IP: host, Process: p, env: c.env, command: command}, err
 }
-
-// ticksPerSecond is USER_HZ, the unit of process times in /proc. It is 100 on all Linux systems.
-const ticksPerSecond = 100
 
 // CPUTime returns the CPU time that the node's worker has used.
 func (n *Node) CPUTime() (time.Duration, error) {
@@ -279,57 +226,9 @@ func (n *Node) CPUTime() (time.Duration, error) {
 
 // WorkerPID returns the pid of the node's worker.
 func (n *Node) WorkerPID() (int, error) {
-	children, err := childrenOf(n.PID())
-	if err != nil {
-		return 0, fmt.Errorf("find worker of %s: %w", n.ID, err)
-	}
+	children := n.Children()
 	if len(children) != 1 {
 		return 0, fleet.NewError(fleet.ErrUnavailable, "node", "supervisor of %s has %d children, want 1", n.ID, len(children))
 	}
 	return children[0], nil
-}
-
-// childrenOf returns the children of all threads of a process.
-func childrenOf(pid int) (out []int, err error) {
-	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	if err != nil {
-		return nil, err
-	}
-	for _, f := range files {
-		b, err := os.ReadFile(f)
-		if err != nil {
-			continue // the thread has exited
-		}
-		for word := range strings.FieldsSeq(string(b)) {
-			child, err := strconv.Atoi(word)
-			if err != nil {
-				return nil, err
-			}
-			out = append(out, child)
-		}
-	}
-	return out, nil
-}
-
-// CPUTimeOf returns the CPU time that a process has used.
-func CPUTimeOf(pid int) (time.Duration, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, fmt.Errorf("read CPU time of process %d: %w", pid, err)
-	}
-	// The command name, in parentheses, may contain spaces. utime and stime are fields 14 and 15.
-	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	const utime, stime = 11, 12
-	if len(fields) <= stime {
-		return 0, fleet.NewError(fleet.ErrCorrupt, "process", "/proc/%d/stat has %d fields", pid, len(fields))
-	}
-	var ticks int64
-	for _, f := range [][]byte{fields[utime], fields[stime]} {
-		n, err := strconv.ParseInt(string(f), 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("parse CPU time of process %d: %w", pid, err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * (time.Second / ticksPerSecond), nil
 }

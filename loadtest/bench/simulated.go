@@ -1,4 +1,4 @@
-package harness
+package bench
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/edgenode/state"
@@ -53,7 +54,7 @@ func raiseFileLimit(n int) error {
 
 // Simulate enrolls n simulated nodes whose state is on tmpfs. The caller must run their sessions. If configure is not
 // nil, it adjusts each session's options.
-func (c *Members) Simulate(ctx context.Context, n int, configure func(*session.Options)) ([]*Simulated, error) {
+func (e *Env) Simulate(ctx context.Context, c *localfleet.Members, n int, configure func(*session.Options)) ([]*Simulated, error) {
 	cl, err := c.Client()
 	if err != nil {
 		return nil, err
@@ -62,7 +63,7 @@ func (c *Members) Simulate(ctx context.Context, n int, configure func(*session.O
 	if err := raiseFileLimit(n + n/2); err != nil {
 		return nil, err
 	}
-	dir, err := c.env.MemoryDir()
+	dir, err := e.MemoryDir()
 	if err != nil {
 		return nil, err
 	}
@@ -71,14 +72,14 @@ func (c *Members) Simulate(ctx context.Context, n int, configure func(*session.O
 	g.SetLimit(enrollConcurrency)
 	for i := range out {
 		g.Go(func() (err error) {
-			out[i], err = c.simulate(ctx, cl, filepath.Join(dir, fmt.Sprint(i)), i, configure)
+			out[i], err = simulate(ctx, cl, c.Options.Heartbeat, filepath.Join(dir, fmt.Sprint(i)), i, configure)
 			return err
 		})
 	}
 	return out, g.Wait()
 }
 
-func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i int, configure func(*session.Options)) (*Simulated, error) {
+func simulate(ctx context.Context, cl *client.Client, heartbeat time.Duration, dir string, i int, configure func(*session.Options)) (*Simulated, error) {
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		return nil, err
@@ -121,7 +122,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	o := session.Options{
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
 		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Rejected, Serving: func() bool { return false }, Telemetry: tel,
-		HeartbeatInterval: c.opts.Heartbeat,
+		HeartbeatInterval: heartbeat,
 	}
 	if configure != nil {
 		configure(&o)

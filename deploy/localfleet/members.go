@@ -1,4 +1,4 @@
-package harness
+package localfleet
 
 import (
 	"context"
@@ -14,30 +14,10 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/controlplane/consensus"
-	"github.com/edgefleet/edgefleet/controlplane/fsm"
-	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Member ports. Each member has a separate IP address.
-const (
-	portAPI       = "8440"
-	portRaft      = "8441"
-	portNATS      = "8442"
-	portNATSRoute = "8443"
-	portAdmin     = "8444"
-	portDNS       = "8453"
-)
-
-// Node ports.
-const (
-	PortHTTPS = 8443
-	PortHTTP  = 8080
-)
-
-// Zone is the edge zone of every cluster.
+// Zone is the edge zone of every cluster that an Env starts.
 const Zone fleet.HostName = "edge.loadtest.example"
 
 // ClusterOptions holds a cluster's optional external services and settings.
@@ -64,31 +44,31 @@ type Member struct {
 }
 
 // API returns the address of the member's API.
-func (m *Member) API() string { return net.JoinHostPort(m.IP, portAPI) }
+func (m *Member) API() string { return HostPort(m.IP, PortAPI) }
 
 // URL returns the base URL of the member's API.
 func (m *Member) URL() string { return "https://" + m.API() }
 
 // Raft returns the member's Raft address.
-func (m *Member) Raft() string { return net.JoinHostPort(m.IP, portRaft) }
+func (m *Member) Raft() string { return HostPort(m.IP, PortRaft) }
 
 // DNS returns the address of the member's DNS server.
-func (m *Member) DNS() string { return net.JoinHostPort(m.IP, portDNS) }
+func (m *Member) DNS() string { return HostPort(m.IP, PortDNS) }
 
 // Data returns the member's data directory.
 func (m *Member) Data() string { return m.data }
 
 // Admin returns the base URL of the member's admin endpoints.
-func (m *Member) Admin() string { return "http://" + net.JoinHostPort(m.IP, portAdmin) }
+func (m *Member) Admin() string { return "http://" + HostPort(m.IP, PortAdmin) }
 
 // Members is a cluster of controlplane processes.
 type Members struct {
 	All []*Member
 	// Token is the initial operator token, and CA the path of the API CA certificate.
 	Token, CA string
+	Options   ClusterOptions
 
 	env    *Env
-	opts   ClusterOptions
 	binary string
 	name   string
 	// releases is nil if nodes do not accept releases.
@@ -107,7 +87,7 @@ func (e *Env) NewMembersWith(ctx context.Context, name string, w ClusterOptions)
 	if err != nil {
 		return nil, err
 	}
-	c := &Members{env: e, opts: w, binary: binary, name: name}
+	c := &Members{env: e, Options: w, binary: binary, name: name}
 	m, err := c.add(name)
 	if err != nil {
 		return nil, err
@@ -119,7 +99,7 @@ func (e *Env) NewMembersWith(ctx context.Context, name string, w ClusterOptions)
 	if err != nil {
 		return nil, fmt.Errorf("read initial operator token: %w", err)
 	}
-	c.Token, c.CA = trimmed(token), filepath.Join(m.data, "api-ca.crt")
+	c.Token, c.CA = strings.TrimSpace(string(token)), filepath.Join(m.data, "api-ca.crt")
 	return c, nil
 }
 
@@ -130,37 +110,21 @@ func (c *Members) add(name string) (*Member, error) {
 	}
 	id := fmt.Sprintf("m%d", len(c.All)+1)
 	m := &Member{ID: fleet.MemberID(id), IP: host, data: filepath.Join(c.env.Dir, name, id), cluster: c}
-	at := func(port string) string { return net.JoinHostPort(host, port) }
-	text := fmt.Sprintf(`data_dir: %s
-member: %s
-cluster_zone: %s
-advertise: %s
-api_listen: %s
-api_rate: -1
-api_concurrency: -1
-raft_listen: %s
-nats_listen: %s
-nats_route_listen: %s
-dns_listen: %s
-admin_listen: %s
-kek_file: %s
-dns:
-  bake: 1s
-  rate_limit_exempt: [127.0.0.0/8]
-`, m.data, id, Zone, host, at(portAPI), at(portRaft), at(portNATS), at(portNATSRoute), at(portDNS), at(portAdmin), c.KEK())
-	resolver := at(portDNS)
-	if c.opts.DNS != nil {
-		resolver = c.opts.DNS.Address()
-		c.opts.DNS.AddMember(at(portDNS))
+	m.config = filepath.Join(c.env.Dir, name, id+".yaml")
+	config := NewMemberConfig(id, host, Zone, m.data, c.KEK())
+	config.APIRate, config.APIConcurrency = -1, -1 // unlimited
+	config.Zone = &ZoneConfig{Bake: "1s", RateLimitExempt: []string{"127.0.0.0/8"}}
+	if dns := c.Options.DNS; dns != nil {
+		config.Resolvers = []string{dns.Address()}
+		dns.AddMember(m.DNS())
 	}
-	text += fmt.Sprintf("resolvers: [%q]\n", resolver)
-	if c.opts.Heartbeat > 0 {
-		text += fmt.Sprintf("reap_after: %s\n", 3*c.opts.Heartbeat)
+	if c.Options.Heartbeat > 0 {
+		config.ReapAfter = (3 * c.Options.Heartbeat).String()
 	}
-	if ca := c.opts.CA; ca != nil {
-		text += fmt.Sprintf("acme:\n  directory: %s\n  ca_file: %s\ntrusted_edge_roots_file: %s\nedge_https_port: %d\n", ca.Directory, ca.CAFile, ca.RootsFile, PortHTTPS)
+	if ca := c.Options.CA; ca != nil {
+		config.UsePebble(ca.PebbleConfig, ca.RootsFile)
 	}
-	if m.config, err = c.env.WriteFile(name+"/"+id+".yaml", []byte(text)); err != nil {
+	if err := WriteConfig(m.config, config); err != nil {
 		return nil, err
 	}
 	c.All = append(c.All, m)
@@ -403,52 +367,4 @@ func (c *Members) HTTPClient() (*http.Client, error) {
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}, nil
-}
-
-// Version runs a program with args and returns the first line of its output.
-func (e *Env) Version(ctx context.Context, path string, args ...string) (string, error) {
-	out, err := e.RunTool(ctx, filepath.Base(path)+"-version", path, args...)
-	if err != nil {
-		return "", err
-	}
-	line, _, _ := strings.Cut(string(out), "\n")
-	return strings.TrimSpace(line), nil
-}
-
-// seedTimeout limits the generation of a large state.
-const seedTimeout = 3 * time.Minute
-
-// Seed adds state to a member that is initialized but not running. It opens the member's Raft log, lets fill write
-// directly to the store, and takes a snapshot that the member later starts from. Creating the same state through the
-// API would take an hour.
-func (m *Member) Seed(ctx context.Context, fill func(*state.Store) error) error {
-	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
-	defer cancel()
-	certs, err := m.cluster.env.Certificates(m.cluster.name+"-seed", m.IP)
-	if err != nil {
-		return err
-	}
-	pair, err := tls.LoadX509KeyPair(certs.Cert, certs.Key)
-	if err != nil {
-		return fmt.Errorf("read certificate: %w", err)
-	}
-	store := state.New()
-	node, err := consensus.Open(consensus.Options{ //nolint:contextcheck // the Raft node outlives the context
-		Dir: filepath.Join(m.Data(), "raft"), Member: m.ID, Bind: m.Raft(), FSM: fsm.New(store), Telemetry: observability.Discard(),
-		TrailingLogs: 1, // force joining members to install the snapshot, because the log lacks the seeded state
-		ServerTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, MinVersion: tls.VersionTLS13},
-		ClientTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13},
-	})
-	if err != nil {
-		return fmt.Errorf("open Raft log of %s: %w", m.ID, err)
-	}
-	if err = Until(ctx, seedTimeout, 20*time.Millisecond, node.Barrier); err == nil {
-		if err = fill(store); err == nil {
-			err = node.Snapshot()
-		}
-	}
-	if closeErr := node.Close(context.WithoutCancel(ctx)); err == nil && closeErr != nil {
-		err = fmt.Errorf("close Raft log of %s: %w", m.ID, closeErr)
-	}
-	return err
 }

@@ -1,4 +1,4 @@
-package harness
+package bench
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -27,8 +28,8 @@ var (
 )
 
 // Switches returns all switches since the node first started, oldest first. Restarts after a crash are not switches.
-func (n *Node) Switches() ([]Switch, error) {
-	b, err := os.ReadFile(n.log)
+func Switches(n *localfleet.Node) ([]Switch, error) {
+	b, err := os.ReadFile(n.LogFile)
 	if err != nil {
 		return nil, fmt.Errorf("read log of %s: %w", n.ID, err)
 	}

@@ -1,4 +1,4 @@
-package harness
+package localfleet
 
 import (
 	"cmp"
@@ -14,9 +14,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
 
 // Fleet is a fleet of real processes together with its external services: the CA, customer DNS and an origin.
@@ -41,8 +39,8 @@ type FleetOptions struct {
 	Releases bool
 	// Origin handles requests for all hosts. The default responds with 204.
 	Origin http.Handler
-	// Seed optionally fills the first member's state before it starts.
-	Seed func(f *Fleet, s *state.Store) error
+	// Seed optionally fills the state of the first member after it is initialized and before it starts.
+	Seed func(f *Fleet) error
 }
 
 // StartFleet starts a fleet in the subdirectory name. The caller must close it.
@@ -53,7 +51,7 @@ func (e *Env) StartFleet(ctx context.Context, name string, o FleetOptions) (f *F
 			err = errors.Join(err, f.Close(ctx))
 		}
 	}()
-	if f.DNS, err = e.StartDNS(); err != nil {
+	if f.DNS, err = e.startDNS(ctx); err != nil {
 		return f, err
 	}
 	if f.CA, err = e.StartPebble(ctx, f.DNS); err != nil {
@@ -66,7 +64,7 @@ func (e *Env) StartFleet(ctx context.Context, name string, o FleetOptions) (f *F
 		return f, err
 	}
 	if o.Seed != nil {
-		if err = f.Members.All[0].Seed(ctx, func(s *state.Store) error { return o.Seed(f, s) }); err != nil {
+		if err = o.Seed(f); err != nil {
 			return f, err
 		}
 	}
@@ -108,6 +106,20 @@ func (f *Fleet) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// startDNS starts the customers' DNS server on a new loopback address.
+func (e *Env) startDNS(ctx context.Context) (*DNSServer, error) {
+	ip, err := e.AllocateIP()
+	if err != nil {
+		return nil, err
+	}
+	d, err := NewDNSServer(Zone)
+	if err != nil {
+		return nil, err
+	}
+	d.AllNamesExist = true
+	return d, d.Listen(ctx, HostPort(ip, PortDNS))
+}
+
 // startOrigin starts the origin that all customers share.
 func (f *Fleet) startOrigin(e *Env, h http.Handler) error {
 	if h == nil {
@@ -117,7 +129,7 @@ func (f *Fleet) startOrigin(e *Env, h http.Handler) error {
 	if err != nil {
 		return err
 	}
-	ln, err := net.Listen("tcp", net.JoinHostPort(host, "8090"))
+	ln, err := net.Listen("tcp", HostPort(host, PortOrigin))
 	if err != nil {
 		return fmt.Errorf("start origin listener: %w", err)
 	}
@@ -204,34 +216,4 @@ func (f *Fleet) SetRecords(c Customer) error {
 		}
 	}
 	return nil
-}
-
-// OpenSite creates an HTTPS site and waits until every node serves it. rate is the requests per second that clients
-// will send to each node. The fleet's origin must be loadgen.Origin.
-func (f *Fleet) OpenSite(ctx context.Context, rate int) (loadgen.Site, error) {
-	return f.OpenSiteAs(ctx, "www.site.example", rate)
-}
-
-// OpenSiteAs is like OpenSite for a given hostname under site.example.
-func (f *Fleet) OpenSiteAs(ctx context.Context, host fleet.HostName, rate int) (loadgen.Site, error) {
-	return f.OpenSiteFor(ctx, Customer{Host: host, Tenant: "site"}, rate)
-}
-
-// OpenSiteFor is like OpenSite for a given customer.
-func (f *Fleet) OpenSiteFor(ctx context.Context, c Customer, rate int) (loadgen.Site, error) {
-	cs := []Customer{c}
-	site := loadgen.Site{Host: string(cs[0].Host), Roots: f.CA.Roots, Rate: rate}
-	for _, n := range f.Nodes {
-		site.Nodes = append(site.Nodes, n.HTTPS())
-	}
-	if err := f.AddTenants(ctx, cs[0].Tenant); err != nil {
-		return site, err
-	}
-	if err := f.AddHosts(ctx, cs); err != nil {
-		return site, err
-	}
-	if err := f.SetRecords(cs[0]); err != nil {
-		return site, err
-	}
-	return site, Until(ctx, startTimeout, 100*time.Millisecond, site.Check)
 }

@@ -1,16 +1,16 @@
-package devfleet_test
+package localfleet_test
 
 import (
-	"context"
 	"errors"
 	"net"
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/deploy/devfleet"
-	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
+
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
+	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // startMember serves a small zone like a member's DNS server and returns its address.
@@ -50,9 +50,9 @@ func startMember(t *testing.T, records ...string) string {
 	return pc.LocalAddr().String()
 }
 
-func startDNS(t *testing.T, d devfleet.DNS) string {
+func startDNS(t *testing.T, d *localfleet.DNSServer) string {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx := t.Context()
 	// TCP and UDP share the port, so pick a free port with a temporary listener.
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -62,16 +62,11 @@ func startDNS(t *testing.T, d devfleet.DNS) string {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	ready, done := make(chan struct{}), make(chan error, 1)
-	go func() { done <- d.Run(ctx, addr, func() { close(ready) }) }()
-	select {
-	case <-ready:
-	case err := <-done:
+	if err := d.Listen(ctx, addr); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
+		if err := d.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -106,12 +101,12 @@ func deadAddress(t *testing.T) string {
 	return pc.LocalAddr().String()
 }
 
-func TestCustomerDNS_Resolve(t *testing.T) {
+func TestDNSServer_Resolve(t *testing.T) {
 	member := startMember(t,
 		"l1.edge.example. 5 IN A 127.0.2.1", "l1.edge.example. 5 IN A 127.0.2.2",
 		`l1.dcv.edge.example. 5 IN TXT "proof"`,
 		"hop.edge.example. 5 IN CNAME back.shop.example.", "hop.edge.example. 5 IN A 127.0.0.9")
-	d, err := devfleet.NewDNS("edge.example", deadAddress(t), member)
+	d, err := localfleet.NewDNSServer("edge.example", deadAddress(t), member)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,8 +162,8 @@ func TestCustomerDNS_Resolve(t *testing.T) {
 	}
 }
 
-func TestCustomerDNS_MembersDown(t *testing.T) {
-	d, err := devfleet.NewDNS("edge.example", deadAddress(t))
+func TestDNSServer_MembersDown(t *testing.T) {
+	d, err := localfleet.NewDNSServer("edge.example", deadAddress(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,12 +179,12 @@ func TestCustomerDNS_MembersDown(t *testing.T) {
 	}
 }
 
-func TestCustomerDNS_RejectsInvalidRecords(t *testing.T) {
-	d, err := devfleet.NewDNS("edge.example", "127.0.0.1:1")
+func TestDNSServer_RejectsInvalidRecords(t *testing.T) {
+	d, err := localfleet.NewDNSServer("edge.example", "127.0.0.1:1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	before := d.List()
+	before := d.Records()
 	for name, r := range map[string][]string{
 		"unsupported type":         {"shop.example", "MX", "10 mail.shop.example"},
 		"empty type":               {"shop.example", "", "192.0.2.1"},
@@ -204,30 +199,55 @@ func TestCustomerDNS_RejectsInvalidRecords(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if diff := cmp.Diff(before, d.List()); diff != "" {
+	if diff := cmp.Diff(before, d.Records()); diff != "" {
 		t.Errorf("records changed (-want +got):\n%s", diff)
 	}
 }
 
-func TestCustomerDNS_ReplaceAndDelete(t *testing.T) {
-	d, err := devfleet.NewDNS("edge.example", "127.0.0.1:1")
+func TestDNSServer_ReplaceAndDelete(t *testing.T) {
+	d, err := localfleet.NewDNSServer("edge.example", "127.0.0.1:1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	delegation := d.List()
+	delegation := d.Records()
 	for _, values := range [][]string{{"192.0.2.1"}, {"192.0.2.3", "192.0.2.2"}} {
 		if err := d.Set("a.example", "A", values...); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := append([]devfleet.Record{{"a.example", "A", "192.0.2.2"}, {"a.example", "A", "192.0.2.3"}}, delegation...)
-	if diff := cmp.Diff(want, d.List()); diff != "" {
+	want := append([]localfleet.Record{{"a.example", "A", "192.0.2.2"}, {"a.example", "A", "192.0.2.3"}}, delegation...)
+	if diff := cmp.Diff(want, d.Records()); diff != "" {
 		t.Errorf("after set (-want +got):\n%s", diff)
 	}
 	if err := d.Set("a.example", "A"); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(delegation, d.List()); diff != "" {
+	if diff := cmp.Diff(delegation, d.Records()); diff != "" {
 		t.Errorf("after unset (-want +got):\n%s", diff)
+	}
+}
+
+func TestDNSServer_Break(t *testing.T) {
+	d, err := localfleet.NewDNSServer("edge.example")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.AllNamesExist = true
+	d.AddMember(startMember(t, "l1.edge.example. 5 IN A 127.0.2.1"))
+	d.Break(func(name string) (localfleet.Failure, bool) {
+		f, ok := map[string]localfleet.Failure{"gone.example": localfleet.NXDomain, "down.example": localfleet.ServFail}[name]
+		return f, ok
+	})
+	addr := startDNS(t, d)
+	for name, want := range map[string]string{
+		"gone.example":    "NXDOMAIN",
+		"down.example":    "SERVFAIL",
+		"unknown.example": "NOERROR",
+		"l1.edge.example": "NOERROR",
+		"l2.edge.example": "NXDOMAIN",
+	} {
+		if got, _ := query(t, "udp", addr, name, dns.TypeA); got != want {
+			t.Errorf("%s: got code %s, want %s", name, got, want)
+		}
 	}
 }

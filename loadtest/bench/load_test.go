@@ -1,4 +1,4 @@
-package harness_test
+package bench_test
 
 import (
 	"context"
@@ -7,13 +7,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/edgefleet/edgefleet/loadtest/harness"
+	"github.com/edgefleet/edgefleet/loadtest/bench"
 )
 
 func TestLoad_CountsMeasurementWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		broken := errors.New("broken")
-		out, err := harness.Load{Workers: 4, Warm: time.Second, For: 10 * time.Second, Do: func(_ context.Context, worker, _ int) error {
+		out, err := bench.Load{Workers: 4, Warm: time.Second, For: 10 * time.Second, Do: func(_ context.Context, worker, _ int) error {
 			time.Sleep(time.Duration(worker+1) * 300 * time.Millisecond)
 			if worker == 3 {
 				return broken
@@ -37,7 +37,7 @@ func TestLoad_StopsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := harness.Load{Workers: 2, For: time.Hour, Do: func(ctx context.Context, _, _ int) error {
+		_, err := bench.Load{Workers: 2, For: time.Hour, Do: func(ctx context.Context, _, _ int) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}}.Run(ctx)
@@ -48,7 +48,7 @@ func TestLoad_StopsWithContext(t *testing.T) {
 }
 
 func TestQuantiles(t *testing.T) {
-	var s harness.Samples
+	var s bench.Samples
 	if s.Quantile(0.5) != 0 {
 		t.Error("quantile of no samples is not 0")
 	}

@@ -1,4 +1,4 @@
-package harness
+package localfleet
 
 import (
 	"context"
@@ -59,12 +59,15 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 	if err != nil {
 		return current, fmt.Errorf("start rollout of %s: %w", version, err)
 	}
-	return current, Until(ctx, timeout, 20*time.Millisecond, func(ctx context.Context) error {
+	err = Until(ctx, timeout, 20*time.Millisecond, func(ctx context.Context) error {
 		if current, err = client.Get[apiv1.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
 			return err
 		}
 		// The response grows with the group, so slow down to keep polling from becoming the load.
-		Pause(ctx, time.Duration(len(current.NodeUpdates))*500*time.Microsecond)
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Duration(len(current.NodeUpdates)) * 500 * time.Microsecond):
+		}
 		if observe != nil {
 			observe(current.NodeRollout)
 		}
@@ -73,4 +76,5 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 		}
 		return nil
 	})
+	return current, err
 }

@@ -1,4 +1,4 @@
-package harness
+package bench
 
 import (
 	"bufio"
@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -52,7 +53,7 @@ func Scrape(ctx context.Context, admin string, each func(name, labels string, v 
 // TakeProfiles collects CPU profiles of members and nodes for duration d, if Options.Profile is set. name identifies
 // the load. Without nodes, it also profiles this process, which hosts the simulated nodes. The returned function waits
 // for the profiles.
-func (e *Env) TakeProfiles(ctx context.Context, name string, d time.Duration, members []*Member, nodes []*Node) (wait func() error) {
+func (e *Env) TakeProfiles(ctx context.Context, name string, d time.Duration, members []*localfleet.Member, nodes []*localfleet.Node) (wait func() error) {
 	if e.Profile == "" {
 		return func() error { return nil }
 	}

@@ -218,6 +218,15 @@ func TestCheckDelegation(t *testing.T) {
 	}
 }
 
+func TestCheckDelegation_OmitsGlueWithoutAddress(t *testing.T) {
+	r := check.Resolver{Servers: []string{resolver(t, false)}}
+	got := r.CheckDelegation(t.Context(), zone, []authority.NameServer{{Name: "ns.example.net"}})
+	const want = "edge.example is not delegated; set in the zone example: edge.example NS ns.example.net"
+	if got.Detail != want {
+		t.Errorf("Detail = %q, want %q", got.Detail, want)
+	}
+}
+
 func TestSystemResolvers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	if err := os.WriteFile(path, []byte("nameserver 192.0.2.53\nnameserver 2001:db8::53\n"), 0o600); err != nil {

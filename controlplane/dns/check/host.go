@@ -262,11 +262,15 @@ func delegationAdvice(zone fleet.HostName, want []authority.NameServer) string {
 	_, parent, _ := strings.Cut(string(zone), ".")
 	var set []string
 	for _, s := range want {
+		set = append(set, fmt.Sprintf("%s NS %s", zone, s.Name))
+		if !s.Addr.IsValid() {
+			continue // a secondary has no glue record
+		}
 		typ := "A"
 		if s.Addr.Is6() && !s.Addr.Is4In6() {
 			typ = "AAAA"
 		}
-		set = append(set, fmt.Sprintf("%s NS %s", zone, s.Name), fmt.Sprintf("%s %s %s", s.Name, typ, s.Addr.Unmap()))
+		set = append(set, fmt.Sprintf("%s %s %s", s.Name, typ, s.Addr.Unmap()))
 	}
 	return fmt.Sprintf("set in the zone %s: %s", parent, strings.Join(set, "; "))
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"strings"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/datadir"
 	"github.com/edgefleet/edgefleet/controlplane/discovery"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -51,7 +51,8 @@ func Join(ctx context.Context, c Config, token, address string) (cluster fleet.C
 	if err != nil {
 		return "", err
 	}
-	got, err := client.Post[apiv1.MemberJoined](ctx, cl, "/v1/cluster/join", apiv1.MemberJoin{
+	defer cl.Close()
+	got, err := cl.Internal().JoinCluster(ctx, apiv1.MemberJoin{
 		Token: token, Member: c.advertised(), CSR: string(csr), APICSR: string(apiCSR), Sent: time.Now().UTC(),
 	})
 	if err != nil {
@@ -93,7 +94,8 @@ func JoinDiscovered(ctx context.Context, c Config, token string, progress func(s
 		_, err = c.dir().RequireEmpty("join") // for its more specific error
 		return "", err
 	}
-	for backoff := discoveryMinBackoff; ; backoff = min(2*backoff, discoveryMaxBackoff) {
+	backoff := retry.NewBackoff(discoveryMinBackoff, discoveryMaxBackoff)
+	for {
 		addrs, err := discovery.LookupSeeds(ctx, c.RetryJoin, c.Consul.options(observability.Discard()), c.Consul.MemberService, c.advertised().API)
 		if err != nil {
 			progress(err.Error())
@@ -109,12 +111,10 @@ func JoinDiscovered(ctx context.Context, c Config, token string, progress func(s
 			}
 			progress(fmt.Sprintf("%s: %v", addr, err))
 		}
-		wait := backoff/2 + rand.N(backoff/2)
+		wait := retry.Jitter(backoff.Next(), 0.5, 1)
 		progress(fmt.Sprintf("no member has accepted the join yet (tried %d retry_join addresses); retrying in %s", len(addrs), wait.Round(100*time.Millisecond)))
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, wait) {
 			return "", fleet.NewError(fleet.ErrTimeout, "retry_join", "no member was found: start a member or pass its address with --address")
-		case <-time.After(wait):
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -42,10 +43,8 @@ func (s *StateSync) RecheckNodes(ctx context.Context, b *Bus) error {
 		if ws.WatchCtx(ctx) != nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/atomicfile"
 )
 
 // File names in the data directory.
@@ -63,11 +64,13 @@ func (d Dir) RecoveryKeyFile() string { return d.Path(fileRecovery) }
 
 // SaveOperatorToken writes the first operator token with mode 0600.
 func (d Dir) SaveOperatorToken(token string) error {
-	return writeFile(d.OperatorTokenFile(), []byte(token+"\n"), 0o600)
+	return atomicfile.Write(d.OperatorTokenFile(), []byte(token+"\n"), 0o600)
 }
 
 // SaveRecoveryKey writes the PEM recovery key with mode 0600.
-func (d Dir) SaveRecoveryKey(pem []byte) error { return writeFile(d.RecoveryKeyFile(), pem, 0o600) }
+func (d Dir) SaveRecoveryKey(pem []byte) error {
+	return atomicfile.Write(d.RecoveryKeyFile(), pem, 0o600)
+}
 
 // IsEmpty reports whether the data directory is missing or empty.
 func (d Dir) IsEmpty() (bool, error) {
@@ -194,36 +197,9 @@ func (d Dir) SaveMembership(m Membership) error {
 		return fmt.Errorf("encode %s: %w", fileCluster, err)
 	}
 	for name, pem := range map[string]string{fileAPICA: m.APICA, "member-ca.crt": m.MemberCA, "node-ca.crt": m.NodeCA} {
-		if err := writeFile(d.Path(name), []byte(pem), 0o644); err != nil {
+		if err := atomicfile.Write(d.Path(name), []byte(pem), 0o644); err != nil {
 			return err
 		}
 	}
-	return writeFile(d.Path(fileCluster), b, 0o600)
-}
-
-// writeFile writes a file atomically and durably.
-func writeFile(path string, b []byte, mode os.FileMode) error {
-	tmp, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	_, err = tmp.Write(b)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = os.Rename(path+".tmp", path)
-	}
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return nil
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.Write(d.Path(fileCluster), b, 0o600)
 }

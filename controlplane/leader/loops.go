@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // loopRestartDelay is the delay before a leader loop is restarted.
@@ -42,9 +44,6 @@ func (l *Loops) supervise(ctx context.Context, loop namedLoop) {
 		if err := loop.run(ctx); err != nil && ctx.Err() == nil {
 			l.Logger.WarnContext(ctx, "leader loop failed, restarting", "loop", loop.name, "err", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(loopRestartDelay):
-		}
+		retry.Sleep(ctx, loopRestartDelay)
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // reannounceAfter is how long a member is without a leader before it checks that it still belongs to the cluster.
@@ -34,33 +34,32 @@ type Announcer struct {
 // Run sends this member's addresses to the cluster until they are registered, and again after a long period
 // without a leader. A removed member receives no more Raft traffic, so this is how it learns of its removal and exits.
 func (a *Announcer) Run(ctx context.Context) error {
-	self := a.Self
 	lastErr := ""
-	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
-		if a.isRegistered(self) {
+	backoff := retry.NewBackoff(100*time.Millisecond, 5*time.Second)
+	for {
+		if a.isRegistered() {
 			if err := a.awaitLeaderLoss(ctx); err != nil {
 				return nil
 			}
 		}
-		err := a.announceOnce(ctx, self)
+		err := a.announceOnce(ctx)
 		if errors.Is(err, fleet.ErrDenied) {
 			return err
 		}
 		if errors.Is(err, fleet.ErrConflict) && err.Error() != lastErr { // retrying alone will not fix this
 			lastErr = err.Error()
-			a.Logger.WarnContext(ctx, "leader has not admitted this member yet", "member", self.ID, "err", err)
+			a.Logger.WarnContext(ctx, "leader has not admitted this member yet", "member", a.Self.ID, "err", err)
 		} else if err != nil && ctx.Err() == nil {
-			a.Logger.DebugContext(ctx, "failed to announce member, retrying", "member", self.ID, "err", err)
+			a.Logger.DebugContext(ctx, "failed to announce member, retrying", "member", a.Self.ID, "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Wait(ctx) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }
 
-func (a *Announcer) isRegistered(self fleet.Member) bool {
+func (a *Announcer) isRegistered() bool {
+	self := a.Self
 	known, ok := a.State.Read().Member(self.ID)
 	suffrage, err := a.Raft.Suffrage()
 	self.Meta, self.Join = known.Meta, known.Join
@@ -84,15 +83,15 @@ func (a *Announcer) awaitLeaderLoss(ctx context.Context) error {
 	return nil
 }
 
-func (a *Announcer) announceOnce(ctx context.Context, self fleet.Member) error {
+func (a *Announcer) announceOnce(ctx context.Context) error {
 	addrs := slices.Clone(a.Seeds())
 	for _, other := range a.State.Read().Members() {
-		if other.ID != self.ID {
+		if other.ID != a.Self.ID {
 			addrs = append(addrs, other.API)
 		}
 	}
-	if leader, _ := a.Raft.Leader(); leader == self.ID {
-		addrs = []string{self.API}
+	if leader, _ := a.Raft.Leader(); leader == a.Self.ID {
+		addrs = []string{a.Self.API}
 	}
 	if len(addrs) == 0 {
 		return nil
@@ -103,5 +102,6 @@ func (a *Announcer) announceOnce(ctx context.Context, self fleet.Member) error {
 	if err != nil {
 		return err
 	}
-	return cl.Do(ctx, http.MethodPost, "/v1/cluster/announce", nil, self, nil)
+	defer cl.Close()
+	return cl.Internal().Announce(ctx, a.Self)
 }

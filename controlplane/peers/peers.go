@@ -103,7 +103,8 @@ func (p *Peers) Fetch(ctx context.Context, path string) ([]byte, error) {
 // maxStatsBytes limits the size of a stats response.
 const maxStatsBytes = 4 << 10
 
-// Stats returns the Raft statistics of a member, using its API unless it is this member.
+// Stats returns the Raft statistics of a member, using its API unless it is this member. It makes a single attempt on a
+// pooled connection instead of using package client, whose retries would hide that the member is down.
 func (p *Peers) Stats(ctx context.Context, other fleet.Member) (apiv1.RaftStats, error) {
 	if other.ID == p.opts.Member {
 		return p.opts.LocalStats(), nil

@@ -2,8 +2,6 @@ package peers
 
 import (
 	"context"
-	"net/url"
-	"strconv"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
@@ -11,9 +9,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// AuditSegment downloads an audit segment from another member.
-func (p *Peers) AuditSegment(ctx context.Context, s fleet.AuditSegment) ([]byte, error) {
-	return p.Fetch(ctx, "/v1/cluster/audit/segments/"+string(s.Digest))
+// AuditSegment downloads an audit segment from the first other member that has it.
+func (p *Peers) AuditSegment(ctx context.Context, s fleet.AuditSegment) (b []byte, err error) {
+	err = fleet.NewError(fleet.ErrNotFound, "digest", "there is no other member")
+	for _, id := range p.Others() {
+		err = p.call(id, func(c client.Internal) (err error) {
+			b, err = c.GetAuditSegment(ctx, s.Digest)
+			return err
+		})
+		if err == nil {
+			return b, nil
+		}
+	}
+	return nil, err
 }
 
 // Audit reports which audit segments the members store.
@@ -38,7 +46,7 @@ func (a Audit) Inventory(ctx context.Context, id fleet.MemberID) (map[fleet.Dige
 		return nil, err
 	}
 	defer c.Close()
-	resp, err := client.Get[apiv1.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
+	resp, err := c.Internal().ListAuditSegments(ctx)
 	for _, d := range resp.Digests {
 		stored[d] = true
 	}
@@ -47,25 +55,24 @@ func (a Audit) Inventory(ctx context.Context, id fleet.MemberID) (map[fleet.Dige
 
 // Watermarks returns a page of a member's watermarks, one per node boot.
 func (p *Peers) Watermarks(ctx context.Context, id fleet.MemberID, after events.BootWatermark) ([]events.BootWatermark, error) {
-	q := url.Values{}
-	if after.Node != "" {
-		q = url.Values{"node": {string(after.Node)}, "boot": {after.Boot}}
-	}
-	page, err := getFromPeer[apiv1.Page[events.BootWatermark]](ctx, p, id, "/v1/cluster/events/inventory", q)
+	var page apiv1.Page[events.BootWatermark]
+	err := p.call(id, func(c client.Internal) error { return c.ListEventWatermarks(ctx, after.Node, after.Boot, &page) })
 	return page.Items, err
 }
 
 // Part returns the events of a span that a member stores.
 func (p *Peers) Part(ctx context.Context, id fleet.MemberID, s events.Span) (events.Part, error) {
-	q := url.Values{"node": {string(s.Node)}, "boot": {s.Boot}, "from": {strconv.FormatUint(s.From, 10)}, "to": {strconv.FormatUint(s.To, 10)}}
-	return getFromPeer[events.Part](ctx, p, id, "/v1/cluster/events/part", q)
+	var part events.Part
+	err := p.call(id, func(c client.Internal) error { return c.GetEventRange(ctx, s.Node, s.Boot, s.From, s.To, &part) })
+	return part, err
 }
 
-func getFromPeer[T any](ctx context.Context, p *Peers, id fleet.MemberID, path string, q url.Values) (resp T, err error) {
+// call runs f with a client for a member.
+func (p *Peers) call(id fleet.MemberID, f func(client.Internal) error) error {
 	c, err := p.Client(id)
 	if err != nil {
-		return resp, err
+		return err
 	}
 	defer c.Close()
-	return client.Get[T](ctx, c, path, q)
+	return f(c.Internal())
 }

@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
@@ -110,7 +109,7 @@ func (s *Store) inventory(ctx context.Context, id fleet.MemberID) (func(fleet.Di
 		return nil, err
 	}
 	defer c.Close()
-	resp, err := client.Get[apiv1.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
+	resp, err := c.Internal().ListReleaseFiles(ctx)
 	return func(d fleet.Digest) bool { return slices.Contains(resp.Digests, d) }, err
 }
 
@@ -128,7 +127,7 @@ func (s *Store) fetchBinary(ctx context.Context, d fleet.Digest, w io.Writer) er
 		c, peerErr := s.opts.Peer(other.ID)
 		if peerErr == nil {
 			defer c.Close()
-			return c.Download(ctx, "/v1/cluster/release-files/"+string(d), w)
+			return c.Internal().DownloadReleaseFile(ctx, d, w)
 		}
 		err = peerErr
 	}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"time"
@@ -114,8 +115,8 @@ func (c *Client) GetEvent(ctx context.Context, tenant fleet.TenantID, id fleet.E
 }
 
 // QueryEvents aggregates a tenant's events. Each row has the grouped fields and the selected measures.
-func (c *Client) QueryEvents(ctx context.Context, tenant fleet.TenantID, q EventQuery, opts ...Option) ([]map[string]any, error) {
-	return listPages[map[string]any](ctx, c, pathf("/v1/tenants/%s/events:query", tenant), encodeQuery(q), opts)
+func (c *Client) QueryEvents(ctx context.Context, tenant fleet.TenantID, q EventQuery, opts ...Option) ([]map[string]json.RawMessage, error) {
+	return listPages[map[string]json.RawMessage](ctx, c, pathf("/v1/tenants/%s/events:query", tenant), encodeQuery(q), opts)
 }
 
 // ExportEvents writes a tenant's events to w, oldest first. After an error, the export is incomplete.

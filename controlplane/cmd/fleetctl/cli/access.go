@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"net/http"
+	"context"
 	"slices"
 	"strconv"
 
@@ -18,38 +18,33 @@ func (a *app) roleCommand() *cobra.Command {
 
 func (a *app) roleList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List roles and their permissions", Example: "  fleetctl role list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			path, s, err := a.scoped(cmd, "roles")
+		Use: "list", Short: "List roles and their permissions", Example: "  fleetctl role list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withScope(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListRoles(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r apiv1.Role) []any {
+			return printTable(s, items, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r apiv1.Role) []any {
 				return []any{r.Name, yesNo(r.Builtin), joinCompact(r.Permissions), r.Comment}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) roleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exactArgs("NAME"),
+		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exactArgs("NAME"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeRoles),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			path, s, err := a.scoped(cmd, "roles")
+		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
+			roles, err := s.ListRoles(cmd.Context(), s.tenant)
 			if err != nil {
 				return err
 			}
-			var raw []byte
-			var page apiv1.Page[apiv1.Role]
-			if err := s.read(cmd.Context(), path, nil, &raw, &page); err != nil {
-				return err
-			}
-			i := slices.IndexFunc(page.Items, func(r apiv1.Role) bool { return string(r.Name) == args[0] })
+			i := slices.IndexFunc(roles, func(r apiv1.Role) bool { return string(r.Name) == args[0] })
 			if i < 0 {
 				return fleet.NewError(fleet.ErrNotFound, "role", "role %s not found: see 'fleetctl role list'", args[0])
 			}
-			if r := page.Items[i]; !a.isJSON() {
+			if r := roles[i]; !a.isJSON() {
 				t := newTable(a.Out)
 				t.row("role", r.Name)
 				t.row("built-in", yesNo(r.Builtin))
@@ -57,14 +52,14 @@ func (a *app) roleShow() *cobra.Command {
 				t.row("permissions", joinCompact(r.Permissions))
 				return t.flush()
 			}
-			return a.printValue(page.Items[i])
-		},
+			return a.printValue(roles[i])
+		}),
 	}
 }
 
 func (a *app) roleCreate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"),
+		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
 		Example: "  fleetctl role create responder --permission events:read --permission rules:write",
 	}
 	var in apiv1.RoleCreate
@@ -75,15 +70,15 @@ func (a *app) roleCreate() *cobra.Command {
 		if len(in.Permissions) == 0 {
 			return usagef(cmd, "--permission is required")
 		}
-		path, s, err := a.scoped(cmd, "roles")
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, path, nil, in)
+		r, err := s.CreateRole(cmd.Context(), s.tenant, in, s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(r apiv1.Role) error { return a.printLine("role %s created", r.Name) })
+		return s.report("role %s created", r.Name)
 	}
 	return cmd
 }
@@ -103,13 +98,12 @@ func (a *app) roleDelete() *cobra.Command {
 	return &cobra.Command{
 		Use: "delete NAME", Short: "Delete an unassigned custom role", Example: "  fleetctl role delete responder", Args: exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeRoles),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			path, s, err := a.scoped(cmd, "roles", args[0])
-			if err != nil {
+		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
+			if err := s.DeleteRole(cmd.Context(), s.tenant, fleet.RoleName(args[0]), s.record); err != nil {
 				return err
 			}
-			return a.deleteObject(cmd.Context(), s, path, nil, "role "+args[0]+" deleted")
-		},
+			return s.report("role %s deleted", args[0])
+		}),
 	}
 }
 
@@ -126,14 +120,14 @@ func (a *app) showAccess(p fleet.AccessPolicy) error {
 
 func (a *app) accessShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			res, err := s.GetAccessPolicy(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("access"), a.showAccess)
-		},
+			return printResult(s, res, a.showAccess)
+		}),
 	}
 }
 
@@ -162,11 +156,11 @@ func (a *app) accessSet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPatch, apiPath("access"), nil, in, client.IfMatchAny())
+		res, err := s.UpdateAccessPolicy(cmd.Context(), in, client.IfMatchAny(), s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, a.showAccess)
+		return printResult(s, res, a.showAccess)
 	}
 	return cmd
 }
@@ -187,16 +181,16 @@ func (a *app) approvalState(ap fleet.Approval) string {
 
 func (a *app) approvalList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List pending and past approval requests", Example: "  fleetctl approval list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List pending and past approval requests", Example: "  fleetctl approval list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListApprovals(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("approvals")}, []string{"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE"}, func(ap fleet.Approval) []any {
+			return printTable(s, items, []string{"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE"}, func(ap fleet.Approval) []any {
 				return []any{ap.ID, a.approvalState(ap), ap.Operation, ap.Requester, ap.Approver, ap.Reason, a.age(ap.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
@@ -216,15 +210,15 @@ func (a *app) showApproval(ap fleet.Approval) error {
 
 func (a *app) approvalShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ID", Short: "Show an approval request and its body", Example: "  fleetctl approval show ap-0123456789abcdef", Args: exactArgs("ID"),
+		Use: "show ID", Short: "Show an approval request and its body", Example: "  fleetctl approval show ap-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeApprovals),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			res, err := s.GetApproval(cmd.Context(), args[0], s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("approvals", args[0]), a.showApproval)
-		},
+			return printResult(s, res, a.showApproval)
+		}),
 	}
 }
 
@@ -232,28 +226,41 @@ func (a *app) approvalDecide(verb, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " ID", Short: short, Example: "  fleetctl approval " + verb + " ap-0123456789abcdef", Args: exactArgs("ID"),
 		ValidArgsFunction: firstArg(a.completeApprovals),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			decide := s.Deny
+			if verb == "approve" {
+				decide = s.Approve
+			}
+			ap, err := decide(cmd.Context(), args[0], s.record)
 			if err != nil {
 				return err
 			}
-			var opts []client.Option
-			if verb == "approve" { // Approving executes the stored request, which this call's idempotency key does not cover.
-				opts = append(opts, client.NoRetry())
+			if a.isJSON() {
+				return s.printRecorded()
 			}
-			return call(cmd.Context(), a, s, http.MethodPost, apiPath("approvals", args[0], verb), nil, func(ap fleet.Approval) error {
-				if ap.State == fleet.ApprovalFailed {
-					a.notef("the request was approved but failed: %s", ap.Detail)
-					if err := a.showApproval(ap); err != nil {
-						return err
-					}
-					return exitCode(fleet.ExitFailure)
+			if ap.State == fleet.ApprovalFailed {
+				a.notef("the request was approved but failed: %s", ap.Detail)
+				if err := a.showApproval(ap); err != nil {
+					return err
 				}
-				if ap.State == fleet.ApprovalApproved {
-					return a.printLine("approval %s is approved; to execute it, %s must rerun the command with the same file", ap.ID, ap.Requester)
-				}
-				return a.printLine("approval %s is %s", ap.ID, ap.State)
-			}, opts...)
-		},
+				return exitCode(fleet.ExitFailure)
+			}
+			if ap.State == fleet.ApprovalApproved {
+				return a.printLine("approval %s is approved; to execute it, %s must rerun the command with the same file", ap.ID, ap.Requester)
+			}
+			return a.printLine("approval %s is %s", ap.ID, ap.State)
+		}),
 	}
+}
+
+func (a *app) completeApprovals(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Approval, error) {
+		return s.ListApprovals(ctx, limit)
+	}, func(v fleet.Approval) string { return string(v.ID) })
+}
+
+func (a *app) completeRoles(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.Role, error) {
+		return s.ListRoles(ctx, s.tenant, limit)
+	}, func(v apiv1.Role) string { return string(v.Name) })
 }

@@ -1,11 +1,11 @@
 package cli
 
 import (
-	"net/url"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -27,14 +27,8 @@ func (a *app) attackList() *cobra.Command {
 	completeFlag(cmd, "host", a.completeHosts)
 	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{}
-		if *host != "" {
-			q.Set("host", *host)
-		}
-		if *kind != "" {
-			q.Set("type", *kind)
-		}
-		if err := a.setTime(cmd, q, "since", *since); err != nil {
+		from, err := a.parseFilterTime(cmd, *since)
+		if err != nil {
 			return err
 		}
 		n, err := resolveLimit(cmd, *limit, *all)
@@ -45,8 +39,12 @@ func (a *app) attackList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		l := listing{path: s.path("attacks"), query: q, cursor: "cursor", limit: n}
-		return printList(cmd.Context(), a, s, l, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
+		q := client.AttackFilter{Host: fleet.HostName(*host), Type: fleet.AttackType(*kind), Since: from}
+		items, err := s.ListAttacks(cmd.Context(), s.tenant, q, client.Limit(n), s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
 			return []any{a.age(at.Last), roundDuration(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits, at.Blocked, at.ID}
 		})
 	}
@@ -55,7 +53,7 @@ func (a *app) attackList() *cobra.Command {
 
 func (a *app) attackShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ATTACK", Short: "Show an attack", Args: exactArgs("ATTACK"),
+		Use: "show ATTACK", Short: "Show an attack", Args: exactArgs("ATTACK"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long:    "Show an attack. Use 'fleetctl event list --attack ATTACK' to list its hits.",
 		Example: "  fleetctl attack show 0123456789abcdef01234567-dhx3k2v8q9s0",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -66,18 +64,23 @@ func (a *app) attackShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("attacks", args[0]), func(at fleet.Attack) error {
-				t := newTable(a.Out)
-				t.row("attack", at.ID)
-				t.row("host", at.Host)
-				t.row("type", at.Type)
-				t.row("parameter", at.Parameter)
-				t.row("first hit", at.First.UTC().Format(time.RFC3339)+" ("+a.age(at.First)+")")
-				t.row("last hit", at.Last.UTC().Format(time.RFC3339)+" ("+a.age(at.Last)+")")
-				t.row("hits", at.Hits)
-				t.row("blocked", at.Blocked)
-				return t.flush()
-			})
+			at, err := s.GetAttack(cmd.Context(), s.tenant, fleet.AttackID(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("attack", at.ID)
+			t.row("host", at.Host)
+			t.row("type", at.Type)
+			t.row("parameter", at.Parameter)
+			t.row("first hit", at.First.UTC().Format(time.RFC3339)+" ("+a.age(at.First)+")")
+			t.row("last hit", at.Last.UTC().Format(time.RFC3339)+" ("+a.age(at.Last)+")")
+			t.row("hits", at.Hits)
+			t.row("blocked", at.Blocked)
+			return t.flush()
 		},
 	}
 }

@@ -11,8 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
 	"strconv"
 	"time"
@@ -33,50 +31,33 @@ func (a *app) auditCommand() *cobra.Command {
 		a.auditList(), a.auditVerify(), a.auditExport(), a.auditKey())
 }
 
-// auditFilters registers the filter flags and returns them by API parameter name.
-func auditFilters(cmd *cobra.Command) map[string]*string {
-	f := cmd.Flags()
-	return map[string]*string{
-		"actor":      f.String("actor", "", "filter by actor, such as token/tok-1 or leader/hosts"),
-		"object":     f.String("object", "", "filter by object, such as host/shop.example.com"),
-		"operation":  f.String("operation", "", "filter by operation, such as host_put"),
-		"request_id": f.String("request-id", "", "filter by request ID (the X-Request-Id response header)"),
-	}
+// auditFilterFlags registers the filter flags, except for the time range.
+func auditFilterFlags(cmd *cobra.Command) *client.AuditFilter {
+	q, f := &client.AuditFilter{}, cmd.Flags()
+	f.StringVar(&q.Actor, "actor", "", "filter by actor, such as token/tok-1 or leader/hosts")
+	f.StringVar(&q.Object, "object", "", "filter by object, such as host/shop.example.com")
+	f.StringVar(&q.Operation, "operation", "", "filter by operation, such as host_put")
+	f.StringVar(&q.RequestID, "request-id", "", "filter by request ID (the X-Request-Id response header)")
+	return q
 }
 
 func (a *app) auditList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List audit entries, oldest first", Args: exactArgs(),
+		Use: "list", Short: "List audit entries, oldest first", Args: exactArgs(), Annotations: allowStale(),
 		Long: "List audit entries, oldest first. Tenants see their own entries. Operators see all entries, or one\n" +
 			"tenant's with --tenant. With --follow and -o json, each entry is printed on one line.",
 		Example: "  fleetctl audit list --newest -n 20\n  fleetctl audit list --object host/shop.example.com --since 7d --all\n  fleetctl audit list --follow",
 	}
-	filters := auditFilters(cmd)
+	q, times := auditFilterFlags(cmd), a.timeFlags(cmd)
 	f := cmd.Flags()
-	since := f.String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
-	until := f.String("until", "", "end time (exclusive), in the same format as --since")
 	after := f.Uint64("after", 0, "list entries after this sequence number, or before it with --newest")
 	newest := f.Bool("newest", false, "list the newest entries first")
 	follow := f.Bool("follow", false, "stream new entries until interrupted")
 	limit := f.IntP("limit", "n", 50, "maximum number of results")
 	all := f.Bool("all", false, "list all results")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{}
-		for name, v := range filters {
-			setIfNotEmpty(q, name, *v)
-		}
-		for name, v := range map[string]string{"since": *since, "until": *until} {
-			if v == "" {
-				continue
-			}
-			t, err := a.parseTime(cmd, v)
-			if err != nil {
-				return err
-			}
-			q.Set(name, t.UTC().Format(time.RFC3339))
-		}
-		if *after > 0 {
-			q.Set("cursor", strconv.FormatUint(*after, 10))
+		if err := times(&q.Since, &q.Until); err != nil {
+			return err
 		}
 		n, err := resolveLimit(cmd, *limit, *all)
 		if err != nil {
@@ -86,62 +67,55 @@ func (a *app) auditList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		setIfNotEmpty(q, "tenant", a.flags.tenant)
-		l := listing{path: apiPath("audit"), query: q, cursor: "cursor", limit: n}
+		q.Tenant, q.Newest = fleet.TenantID(a.flags.tenant), *newest
 		switch {
 		case *follow && *newest:
 			return usagef(cmd, "--follow and --newest are mutually exclusive")
 		case *follow:
-			return a.auditFollow(cmd.Context(), s, l, *after)
-		case *newest:
-			q.Set("newest", "true")
+			return a.auditFollow(cmd.Context(), s, *q, *after)
+		}
+		cursor := ""
+		if *after > 0 {
+			cursor = strconv.FormatUint(*after, 10)
 		}
 		header := []string{"SEQ", "TIME", "ACTOR", "PARTY", "OPERATION", "OBJECT", "TENANT", "REASON"}
-		return printList(cmd.Context(), a, s, l, header, func(e fleet.AuditEntry) []any {
+		items, err := s.ListAuditEntries(cmd.Context(), *q, client.Cursor(&cursor), client.Limit(n), s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, header, func(e fleet.AuditEntry) []any {
 			return []any{e.Seq, a.age(e.Time), e.Name, e.Party, e.Operation, e.Object, e.Tenant, e.Reason}
 		})
 	}
 	return cmd
 }
 
-func setIfNotEmpty(q url.Values, name, value string) {
-	if value != "" {
-		q.Set(name, value)
-	}
-}
-
 // followInterval is the polling interval of --follow.
 const followInterval = time.Second
 
 // auditFollow streams the entries that follow sequence number after. If after is 0, it starts at the end of the log.
-func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint64) error {
+func (a *app) auditFollow(ctx context.Context, s *session, q client.AuditFilter, after uint64) error {
 	if after == 0 {
-		page, err := client.Get[apiv1.Page[fleet.AuditEntry]](ctx, s.Client, l.path, url.Values{"newest": {"true"}, "limit": {"1"}})
+		newest, err := s.ListAuditEntries(ctx, client.AuditFilter{Newest: true}, client.Limit(1))
 		if err != nil {
 			return err
 		}
-		for _, e := range page.Items {
+		for _, e := range newest {
 			after = e.Seq
 		}
 	}
-	l.limit = 0
 	for {
-		l.query.Set("cursor", strconv.FormatUint(after, 10))
-		err := l.each(ctx, s, func(items []json.RawMessage) error {
-			for _, item := range items {
-				var e fleet.AuditEntry
-				if err := json.Unmarshal(item, &e); err != nil {
-					return fleet.NewError(fleet.ErrCorrupt, "audit", "decode audit entry after %d: %v", after, err)
-				}
-				after = e.Seq
-				if err := a.printAuditEntry(item, e); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+		cursor := strconv.FormatUint(after, 10)
+		s.items = nil
+		entries, err := s.ListAuditEntries(ctx, q, client.Cursor(&cursor), s.recordItems)
 		if err != nil {
 			return err
+		}
+		for i, e := range entries {
+			after = e.Seq
+			if err := a.printAuditEntry(s.items[i], e); err != nil {
+				return err
+			}
 		}
 		if !retry.Sleep(ctx, followInterval) {
 			return ctx.Err()
@@ -158,17 +132,13 @@ func (a *app) printAuditEntry(raw json.RawMessage, e fleet.AuditEntry) error {
 
 func (a *app) auditKey() *cobra.Command {
 	return &cobra.Command{
-		Use: "key [FILE]", Short: "Show the public key that verifies audit exports", Args: maxArgs("FILE"),
+		Use: "key [FILE]", Short: "Show the public key that verifies audit exports", Args: maxArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Print the audit public key (Ed25519, PEM), or write it to FILE.\n\n" +
 			"Give auditors the key and its fingerprint over a separate channel. Verifying an export with its\n" +
 			"embedded key does not prove who created it.",
 		Example: "  fleetctl audit key audit-key.pem\n  fleetctl audit verify audit.ndjson --key audit-key.pem",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
-				return err
-			}
-			k, err := client.Get[apiv1.AuditKey](cmd.Context(), s.Client, apiPath("audit", "key"), nil)
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			k, err := s.GetAuditKey(cmd.Context())
 			switch {
 			case err != nil:
 				return err
@@ -183,7 +153,7 @@ func (a *app) auditKey() *cobra.Command {
 			}
 			a.notef("audit key of cluster %s, fingerprint %s", k.Cluster, k.Fingerprint)
 			return write(a.Out, []byte(k.PEM))
-		},
+		}),
 	}
 }
 
@@ -193,22 +163,11 @@ type auditExporter struct {
 	verifier *audit.Verifier
 	tenant   string
 	from, to uint64
-	// stale reads from the addressed member's local state instead of the leader's.
-	stale bool
 }
 
 func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) error {
 	for {
-		q := url.Values{}
-		setIfNotEmpty(q, "tenant", p.tenant)
-		if p.stale {
-			q.Set("consistency", "stale")
-		}
-		q.Set("from", strconv.FormatUint(max(p.from, 1), 10))
-		if p.to > 0 {
-			q.Set("to", strconv.FormatUint(p.to, 10))
-		}
-		raw, err := p.session.Raw(ctx, http.MethodGet, apiPath("audit", "export"), q, nil)
+		raw, err := p.session.ExportAudit(ctx, client.AuditExport{Tenant: fleet.TenantID(p.tenant), From: max(p.from, 1), To: p.to})
 		if err != nil {
 			return err
 		}
@@ -230,7 +189,7 @@ func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) er
 
 func (a *app) auditExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Export audit entries for offline verification", Args: exactArgs("FILE"),
+		Use: "export FILE", Short: "Export audit entries for offline verification", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Write audit entries, signed checkpoints and a signed trailer to FILE (mode 0600) as newline-delimited\n" +
 			"JSON. Use - for standard output.\n\n" +
 			"The export is written to FILE.part and renamed when complete. Rerun the command to resume an\n" +
@@ -239,11 +198,7 @@ func (a *app) auditExport() *cobra.Command {
 	}
 	from := cmd.Flags().Uint64("from", 1, "sequence number of the first entry")
 	to := cmd.Flags().Uint64("to", 0, "sequence number of the last entry (default: the newest)")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		p := auditExporter{session: s, verifier: audit.NewVerifier(nil), tenant: a.flags.tenant, from: *from, to: *to}
 		if args[0] == "-" {
 			return p.each(cmd.Context(), func(part []byte) error { return write(a.Out, part) })
@@ -257,7 +212,7 @@ func (a *app) auditExport() *cobra.Command {
 		}
 		a.notef("exported %d audit entries (%d to %d) to %s", r.Entries, r.From, r.To, args[0])
 		return nil
-	}
+	})
 	return cmd
 }
 
@@ -329,7 +284,7 @@ func (p *auditExporter) resume(f *os.File, path string) error {
 
 func (a *app) auditVerify() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify [FILE]", Short: "Verify the integrity of the audit log or an export", Args: maxArgs("FILE"),
+		Use: "verify [FILE]", Short: "Verify the integrity of the audit log or an export", Args: maxArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Verify that no audit entry was modified, removed, inserted or reordered.\n\n" +
 			"With FILE, verify an export offline. Without FILE, verify the chain on every member and check that\n" +
 			"all members agree. Use --key to check signatures against a trusted key. Without it, the embedded key\n" +
@@ -409,11 +364,11 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	newest, err := client.Get[apiv1.Page[fleet.AuditEntry]](ctx, s.Client, apiPath("audit"), url.Values{"newest": {"true"}, "limit": {"1"}})
-	if err != nil || len(newest.Items) == 0 {
+	newest, err := s.ListAuditEntries(ctx, client.AuditFilter{Newest: true}, client.Limit(1))
+	if err != nil || len(newest) == 0 {
 		return errors.Join(err, a.printLine("no audit entries"))
 	}
-	status, err := client.Get[apiv1.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
+	status, err := s.GetCluster(ctx, client.ClusterOptions{})
 	if errors.Is(err, fleet.ErrDenied) {
 		status = apiv1.ClusterStatus{Members: []apiv1.MemberStatus{{}}} // tenants cannot list members
 	} else if err != nil {
@@ -422,7 +377,7 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	var out []memberVerification
 	failed := 0
 	for _, m := range status.Members {
-		v := a.verifyMember(ctx, m.Member, newest.Items[0].Seq, key)
+		v := a.verifyMember(ctx, m.Member, newest[0].Seq, key)
 		if v.Error == "" && len(out) > 0 && out[0].Error == "" && v.Hash != out[0].Hash {
 			v.Error = fmt.Sprintf("chain differs from member %s", out[0].Member)
 		}
@@ -442,6 +397,7 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 
 func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key ed25519.PublicKey) memberVerification {
 	at := *a
+	at.flags.stale = m.ID != "" // read the member's own copy instead of the leader's
 	if m.API != "" {
 		at.flags.addr = []string{m.API}
 	}
@@ -449,7 +405,7 @@ func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key e
 	if err != nil {
 		return memberVerification{Member: m.ID, Error: err.Error()}
 	}
-	p := auditExporter{session: s, verifier: audit.NewVerifier(key), from: 1, to: to, stale: m.ID != ""}
+	p := auditExporter{session: s, verifier: audit.NewVerifier(key), from: 1, to: to}
 	err = p.each(ctx, func([]byte) error { return nil })
 	r, incomplete := p.verifier.Finish()
 	v := memberVerification{Member: m.ID, Report: r}

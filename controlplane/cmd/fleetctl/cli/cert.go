@@ -2,8 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -11,7 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 func (a *app) certCommand() *cobra.Command {
@@ -27,21 +27,25 @@ func (a *app) certList() *cobra.Command {
 	}
 	expiring := cmd.Flags().String("expiring", "", "only certificates that expire within this duration, such as 14d or 48h")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{}
+		var q client.CertificateFilter
 		if *expiring != "" {
 			d, err := parseDays(*expiring)
 			if err != nil {
 				return usagef(cmd, "invalid --expiring %s: use a duration such as 14d or 48h", *expiring)
 			}
-			q.Set("expiring", d.String())
+			q.Expiring = d
 		}
-		s, err := a.optionalTenantSession(cmd, q)
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		l := listing{path: "/v1/certs", query: q, cursor: "cursor"}
+		q.Tenant = s.tenant
 		header := []string{"HOST", "EXPIRES", "SOURCE", "KEY", "GENERATION", "SERVED", "RENEWAL", "BLOCKED"}
-		return printList(cmd.Context(), a, s, l, header, func(c apiv1.CertificateView) []any {
+		items, err := s.ListCertificates(cmd.Context(), q, s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, header, func(c apiv1.CertificateView) []any {
 			reason, _, _ := strings.Cut(c.Blocked, ":")
 			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason}
 		})
@@ -71,27 +75,21 @@ func (a *app) certShow() *cobra.Command {
 		ValidArgsFunction: firstArg(a.completeHosts),
 	}
 	watch := watchFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, path, err := a.certPath(cmd, args[0])
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		name, err := hostname.Canonical(args[0])
 		if err != nil {
 			return err
 		}
 		if *watch {
-			return watchObject(cmd.Context(), a, s, path, a.showCert)
+			return s.WatchCertificate(cmd.Context(), s.tenant, name, a.watchOptions(), redraw(s, a.showCert), s.record)
 		}
-		return get(cmd.Context(), a, s, path, a.showCert)
-	}
+		res, err := s.GetCertificate(cmd.Context(), s.tenant, name, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showCert)
+	})
 	return cmd
-}
-
-// certPath returns a tenant session and the API path of a host's certificate.
-func (a *app) certPath(cmd *cobra.Command, typed string, rest ...string) (*session, string, error) {
-	s, err := a.tenantSession(cmd)
-	if err != nil {
-		return nil, "", err
-	}
-	path, _, err := s.hostPath(typed, append([]string{"certificate"}, rest...)...)
-	return s, path, err
 }
 
 func (a *app) showCert(c apiv1.CertificateView) error {
@@ -160,26 +158,23 @@ func (a *app) revocationText(r fleet.Revocation) string {
 	return text + "pending until its replacement is served"
 }
 
-// postCert sends a POST request for a host's certificate.
-func (a *app) postCert(cmd *cobra.Command, typed string, in any, show func(apiv1.CertificateView) error, rest ...string) error {
-	s, path, err := a.certPath(cmd, typed, rest...)
-	if err != nil {
-		return err
-	}
-	return call(cmd.Context(), a, s, http.MethodPost, path, in, show)
-}
-
 func (a *app) certRenew() *cobra.Command {
 	return &cobra.Command{
 		Use: "renew HOST", Short: "Renew a host's certificate now, with a new private key", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Renew a host's certificate now, with a new private key, subject to the CA's rate limits.\n" +
 			"The current certificate is served until the new one is deployed.",
 		Example: "  fleetctl cert renew shop.example.com --reason 'wrong chain'",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.postCert(cmd, args[0], nil, func(c apiv1.CertificateView) error {
-				return a.printLine("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
-			}, "renew")
-		},
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			name, err := hostname.Canonical(args[0])
+			if err != nil {
+				return err
+			}
+			c, err := s.RenewCertificate(cmd.Context(), s.tenant, name, s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
+		}),
 	}
 }
 
@@ -196,12 +191,25 @@ func (a *app) certRemove() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "removing the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.postCert(cmd, args[0], nil, func(c apiv1.CertificateView) error {
-			if c.RemovedAt.IsZero() {
-				return a.printLine("certificate of %s removed; the host now has no certificate", c.Host)
-			}
-			return a.printLine("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
-		}, "remove")
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		name, err := hostname.Canonical(args[0])
+		if err != nil {
+			return err
+		}
+		c, err := s.RemoveCertificate(cmd.Context(), s.tenant, name, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		if c.RemovedAt.IsZero() {
+			return a.printLine("certificate of %s removed; the host now has no certificate", c.Host)
+		}
+		return a.printLine("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
 	}
 	return cmd
 }
@@ -230,13 +238,26 @@ func (a *app) certRevoke() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "revoking the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.postCert(cmd, args[0], in, func(c apiv1.CertificateView) error {
-			when := "once its replacement is served"
-			if in.Immediate {
-				when = "now"
-			}
-			return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
-		}, "revoke")
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		name, err := hostname.Canonical(args[0])
+		if err != nil {
+			return err
+		}
+		c, err := s.RevokeCertificate(cmd.Context(), s.tenant, name, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		when := "once its replacement is served"
+		if in.Immediate {
+			when = "now"
+		}
+		return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
 	}
 	return cmd
 }
@@ -248,13 +269,13 @@ func (a *app) certBudget() *cobra.Command {
 			"registered domain (7 days) and failed validations per name (1 hour). Orders that would exceed a limit\n" +
 			"are queued, with renewals first.",
 		Example: "  fleetctl cert budget\n  fleetctl cert budget -o json",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			res, err := s.GetCertificateBudget(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("certs", "budget"), a.showBudget)
-		},
+			return printResult(s, res, a.showBudget)
+		}),
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 const (
@@ -73,14 +74,27 @@ func (a *app) certUpload() *cobra.Command {
 		} else if !strings.Contains(in.Certificate, "PRIVATE KEY-----") {
 			return usagef(cmd, "no private key in %s: name its file with --key", strings.Join(*certs, ", "))
 		}
-		return a.postCert(cmd, args[0], in, func(c apiv1.CertificateView) error {
-			for _, w := range c.Warnings {
-				if err := a.printLine("warning: %s", sanitize(w)); err != nil {
-					return err
-				}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		name, err := hostname.Canonical(args[0])
+		if err != nil {
+			return err
+		}
+		c, err := s.UploadCertificate(cmd.Context(), s.tenant, name, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		for _, w := range c.Warnings {
+			if err := a.printLine("warning: %s", sanitize(w)); err != nil {
+				return err
 			}
-			return a.printLine("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
-		})
+		}
+		return a.printLine("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
 	}
 	return cmd
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -84,12 +83,35 @@ func (a *app) root() *cobra.Command {
 	root.SetErr(a.Err)
 	root.SetFlagErrorFunc(flagError)
 	a.globalFlags(root)
-	root.AddCommand(
-		a.clusterCommand(), a.tenantCommand(), a.tokenCommand(), a.userCommand(), a.roleCommand(), a.accessCommand(), a.approvalCommand(), a.hostCommand(), a.certCommand(), a.originCommand(), a.modeCommand(), a.ruleCommand(), a.maskCommand(), a.vpatchCommand(), a.detectorCommand(), a.rulesetCommand(), a.iplistCommand(), a.rateLimitCommand(), a.triggerCommand(),
-		a.eventCommand(), a.attackCommand(), a.nodeCommand(), a.groupCommand(), a.regionCommand(), a.killSwitchCommand(), a.rolloutCommand(), a.freezeCommand(), a.incidentCommand(), a.dnsCommand(), a.auditCommand(), a.drillCommand(), a.contextCommand(), a.whoamiCommand(), a.versionCommand(),
-		a.integrationCommand(), a.releaseCommand(),
-	)
+	addSection(root, "sites", "Protect sites:",
+		a.hostCommand(), a.originCommand(), a.certCommand(), a.modeCommand())
+	addSection(root, "rules", "Manage rules:",
+		a.ruleCommand(), a.vpatchCommand(), a.detectorCommand(), a.rateLimitCommand(), a.iplistCommand(),
+		a.triggerCommand(), a.maskCommand(), a.rulesetCommand())
+	addSection(root, "events", "Investigate attacks:",
+		a.eventCommand(), a.attackCommand(), a.integrationCommand())
+	addSection(root, "access", "Control access:",
+		a.whoamiCommand(), a.userCommand(), a.roleCommand(), a.tokenCommand(), a.accessCommand(), a.approvalCommand(),
+		a.auditCommand())
+	addSection(root, "fleet", "Operate the fleet:",
+		a.clusterCommand(), a.tenantCommand(), a.nodeCommand(), a.groupCommand(), a.regionCommand(), a.dnsCommand(),
+		a.incidentCommand(), a.drillCommand())
+	addSection(root, "releases", "Deploy releases:",
+		a.releaseCommand(), a.rolloutCommand(), a.freezeCommand(), a.killSwitchCommand())
+	addSection(root, "other", "Other commands:",
+		a.contextCommand(), a.versionCommand())
+	root.SetHelpCommandGroupID("other")
+	root.SetCompletionCommandGroupID("other")
 	return root
+}
+
+// addSection adds commands to root and lists them under a title in its help.
+func addSection(root *cobra.Command, id, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: id, Title: title})
+	for _, c := range commands {
+		c.GroupID = id
+	}
+	root.AddCommand(commands...)
 }
 
 func (a *app) globalFlags(root *cobra.Command) {
@@ -137,28 +159,29 @@ func commandGroup(use, short, long string, subs ...*cobra.Command) *cobra.Comman
 
 func (a *app) whoamiCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			w, err := s.Whoami(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("whoami"), func(w apiv1.Whoami) error {
-				t := newTable(a.Out)
-				t.row("token", w.Token.ID)
-				t.row("role", w.Token.Role)
-				t.row("tenant", w.Token.Tenant)
-				t.row("acts for", "the "+w.Party)
-				t.row("user", w.Token.Owner)
-				t.row("permissions", joinCompact(w.Permissions))
-				if !w.Token.ExpiresAt.IsZero() {
-					t.row("expires", a.age(w.Token.ExpiresAt))
-				}
-				t.row("comment", w.Token.Comment)
-				t.row("created", a.age(w.Token.CreatedAt))
-				return t.flush()
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("token", w.Token.ID)
+			t.row("role", w.Token.Role)
+			t.row("tenant", w.Token.Tenant)
+			t.row("acts for", "the "+w.Party)
+			t.row("user", w.Token.Owner)
+			t.row("permissions", joinCompact(w.Permissions))
+			if !w.Token.ExpiresAt.IsZero() {
+				t.row("expires", a.age(w.Token.ExpiresAt))
+			}
+			t.row("comment", w.Token.Comment)
+			t.row("created", a.age(w.Token.CreatedAt))
+			return t.flush()
+		}),
 	}
 }
 

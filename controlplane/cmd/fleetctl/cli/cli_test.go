@@ -172,6 +172,31 @@ func leafCommands(t *testing.T) map[string]*cobra.Command {
 	return out
 }
 
+func TestHelp_GroupsEveryCommand(t *testing.T) {
+	root := cli.Root(cli.Options{Out: io.Discard, Err: io.Discard})
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	for _, c := range root.Commands() {
+		if !root.ContainsGroup(c.GroupID) {
+			t.Errorf("%s is in no section of the help", c.CommandPath())
+		}
+	}
+}
+
+func TestAuditVerify_ListFailure(t *testing.T) {
+	f := startAPI(t, `> GET /v1/audit?limit=1&newest=true
+< 403
+{"status":403,"kind":"denied","detail":"the token lacks audit:read"}`)
+	var out lines
+	code, stderr := run(t.Context(), t, f, &out, "audit", "verify")
+	if code != fleet.ExitDenied {
+		t.Errorf("exit code = %d, want %d; stderr: %s", code, fleet.ExitDenied, stderr)
+	}
+	if out.Len() > 0 {
+		t.Errorf("stdout = %q, want no output", out.String())
+	}
+}
+
 func TestCommands_HaveValidExamples(t *testing.T) {
 	for name, c := range leafCommands(t) {
 		matches := 0
@@ -198,29 +223,14 @@ func TestCommands_HaveValidExamples(t *testing.T) {
 func TestCommands_CompleteArguments(t *testing.T) {
 	// These commands take a new name, a file (completed by the shell) or one of too many IDs to list.
 	noCompletion := []string{
-		"cluster add", "tenant add", "host add", "user add", "role create", "group add", "event show", "event mark-fp", "attack show", "event export", "rule import", "integration add", "audit key", "audit export", "audit verify",
 		"ruleset key", "ruleset sign", "ruleset publish",
 		"release key new", "release key init", "release key rotate", "release key sign", "release key show", "release key root", "release add", "release publish", "release withdraw", "release patch add", "release patch withdraw", "release pull", "release export", "release import",
-		"cluster snapshot save", "cluster snapshot inspect", "cluster snapshot restore",
-		"ruleset diff", "ruleset snapshot", "ruleset restore", "iplist check", "ratelimit add", "killswitch off", "incident open",
 	}
 	for name, c := range leafCommands(t) {
 		_, args, named := strings.Cut(c.Use, " ")
 		if got := c.ValidArgsFunction != nil; named && got == slices.Contains(noCompletion, name) {
 			t.Errorf("%s %s: has completion = %v, want the opposite", name, args, got)
 		}
-	}
-}
-
-func TestStaleReads_NameExistingCommands(t *testing.T) {
-	all := leafCommands(t)
-	for _, name := range cli.StaleReads {
-		if all[name] == nil {
-			t.Errorf("unknown command %q", name)
-		}
-	}
-	if !slices.IsSorted(cli.StaleReads) {
-		t.Error("staleReads is not sorted")
 	}
 }
 

@@ -1,9 +1,8 @@
 package cli
 
 import (
+	"context"
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,21 +28,13 @@ func (a *app) clusterStatus() *cobra.Command {
 		Example: "  fleetctl cluster status\n  fleetctl cluster status --hash --addr 10.0.0.2:8440",
 	}
 	hash := cmd.Flags().Bool("hash", false, "compute the digest of the member's state")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		res, err := s.GetCluster(cmd.Context(), client.ClusterOptions{Health: true, Hash: *hash}, s.record)
 		if err != nil {
 			return err
 		}
-		q := url.Values{"health": {"true"}}
-		if *hash {
-			q.Set("hash", "true")
-		}
-		raw, err := s.Raw(cmd.Context(), http.MethodGet, apiPath("cluster"), q, nil)
-		if err != nil {
-			return err
-		}
-		return printResponse(a, raw, a.showCluster)
-	}
+		return printResult(s, res, a.showCluster)
+	})
 	return cmd
 }
 
@@ -96,31 +87,26 @@ func logFormat(c apiv1.ClusterStatus) string {
 func (a *app) clusterCheck() *cobra.Command {
 	return &cobra.Command{
 		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 on failure", Example: "  fleetctl cluster check", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			checks, err := s.CheckCluster(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			var raw []byte
-			var checks apiv1.Page[fleet.Check]
-			if err := s.read(cmd.Context(), apiPath("cluster", "checks"), nil, &raw, &checks); err != nil {
-				return err
-			}
-			return a.showChecks(raw, checks)
-		},
+			return a.showChecks(s, checks)
+		}),
 	}
 }
 
 // showChecks prints the checks and returns a failure exit code if any failed.
-func (a *app) showChecks(raw []byte, checks apiv1.Page[fleet.Check]) error {
-	err := printResponse(a, raw, func(p apiv1.Page[fleet.Check]) error {
+func (a *app) showChecks(s *session, checks []fleet.Check) error {
+	err := printResult(s, checks, func(checks []fleet.Check) error {
 		t := newTable(a.Out, "CHECK", "STATE", "DETAIL")
-		for _, c := range p.Items {
+		for _, c := range checks {
 			t.row(c.Name, c.State, c.Detail)
 		}
 		return t.flush()
 	})
-	if err == nil && slices.ContainsFunc(checks.Items, func(c fleet.Check) bool { return c.State == fleet.CheckFail }) {
+	if err == nil && slices.ContainsFunc(checks, func(c fleet.Check) bool { return c.State == fleet.CheckFail }) {
 		return exitCode(fleet.ExitFailure)
 	}
 	return err
@@ -155,10 +141,15 @@ func (a *app) createJoinToken(cmd *cobra.Command, in apiv1.JoinTokenCreate, ttl 
 		}
 		in.TTL = ttl.String()
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, apiPath("join-tokens"), in, func(t apiv1.JoinTokenCreated) error {
-		a.notef("the token admits one %s and expires %s: %s", t.Kind, a.age(t.ExpiresAt), next)
-		return a.printLine("%s", t.Secret)
-	})
+	t, err := s.CreateJoinToken(cmd.Context(), in, s.record)
+	if err != nil {
+		return err
+	}
+	if a.isJSON() {
+		return s.printRecorded()
+	}
+	a.notef("the token admits one %s and expires %s: %s", t.Kind, a.age(t.ExpiresAt), next)
+	return a.printLine("%s", t.Secret)
 }
 
 func (a *app) clusterRemove() *cobra.Command {
@@ -179,7 +170,10 @@ func (a *app) clusterRemove() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.deleteObject(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" removed")
+		if err := s.RemoveMember(cmd.Context(), fleet.MemberID(args[0]), s.record); err != nil {
+			return err
+		}
+		return s.report("member %s removed", args[0])
 	}
 	return cmd
 }
@@ -194,18 +188,19 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 	in := apiv1.LeaderTransfer{}
 	cmd.Flags().StringVar((*string)(&in.To), "to", "", "voter to transfer leadership to (default: the most up-to-date voter)")
 	completeFlag(cmd, "to", a.completeMembers)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		t, err := s.TransferLeader(cmd.Context(), in, s.record)
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t apiv1.LeaderTransferred) error {
-			if t.From == t.Leader {
-				return a.printLine("member %s is already the leader", t.Leader)
-			}
-			return a.printLine("leadership transferred from %s to %s", t.From, t.Leader)
-		}, client.NoRetry())
-	}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		if t.From == t.Leader {
+			return a.printLine("member %s is already the leader", t.Leader)
+		}
+		return a.printLine("leadership transferred from %s to %s", t.From, t.Leader)
+	})
 	return cmd
 }
 
@@ -215,15 +210,13 @@ func (a *app) clusterMembers() *cobra.Command {
 		Long: "List the members as seen by the responding member. This works without a leader. A new member is a\n" +
 			"nonvoter until it is stable and caught up, or permanently if configured with 'nonvoter: true'.",
 		Example: "  fleetctl cluster members\n  fleetctl cluster members -o json --addr 10.0.0.2:8440",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			res, err := s.ListMembers(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("cluster", "members"), func(p apiv1.Page[apiv1.MemberStatus]) error {
-				return a.showMembers(p.Items)
-			})
-		},
+			return printResult(s, res, a.showMembers)
+		}),
 	}
 }
 
@@ -260,7 +253,7 @@ func (a *app) showMembers(members []apiv1.MemberStatus) error {
 
 func (a *app) clusterAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member", Args: exactArgs("MEMBER"),
+		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member", Args: exactArgs("MEMBER"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Create a single-use join token for a new member and print the commands to run on its machine. The\n" +
 			"member joins as a nonvoter and is promoted once it is stable and caught up. Only the token is written\n" +
 			"to standard output.",
@@ -285,13 +278,12 @@ func (a *app) clusterAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var raw []byte
-		var members apiv1.Page[apiv1.MemberStatus]
-		if err := s.read(cmd.Context(), apiPath("cluster", "members"), nil, &raw, &members); err != nil {
+		members, err := s.ListMembers(cmd.Context())
+		if err != nil {
 			return err
 		}
 		api := "HOST:8440"
-		for i, m := range members.Items {
+		for i, m := range members {
 			if m.ID == id {
 				return fleet.NewError(fleet.ErrConflict, "member", "member %s already exists: to replace it, run 'fleetctl cluster remove %s' first", id, id)
 			}
@@ -323,13 +315,13 @@ func (a *app) clusterKEKShow() *cobra.Command {
 			"key. Keep older keys until that number is zero.",
 		Example: "  fleetctl cluster kek show",
 	}
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		res, err := s.GetKEKStatus(cmd.Context(), s.record)
 		if err != nil {
 			return err
 		}
-		return get(cmd.Context(), a, s, apiPath("cluster", "kek"), a.showKEK)
-	}
+		return printResult(s, res, a.showKEK)
+	})
 	return cmd
 }
 
@@ -342,13 +334,13 @@ func (a *app) clusterKEKRotate() *cobra.Command {
 			"Keep the previous key until re-encryption is complete, and in escrow for as long as backups need it.",
 		Example: "  fleetctl cluster kek rotate --reason 'yearly'",
 	}
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		res, err := s.RotateKEK(cmd.Context(), s.record)
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "kek", "rotate"), nil, a.showKEK)
-	}
+		return printResult(s, res, a.showKEK)
+	})
 	return cmd
 }
 
@@ -376,24 +368,19 @@ func (a *app) clusterBackups() *cobra.Command {
 			"key-encryption key.",
 		Example: "  fleetctl cluster backups\n  fleetctl cluster backups -o json",
 	}
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		b, err := s.GetBackupStatus(cmd.Context(), s.record)
 		if err != nil {
 			return err
 		}
-		var raw []byte
-		var b fleet.BackupStatus
-		if err := s.read(cmd.Context(), apiPath("cluster", "backups"), nil, &raw, &b); err != nil {
-			return err
-		}
-		if err := printResponse(a, raw, a.showBackups); err != nil {
+		if err := printResult(s, b, a.showBackups); err != nil {
 			return err
 		}
 		if b.StaleReason() != "" {
 			return exitCode(fleet.ExitFailure)
 		}
 		return nil
-	}
+	})
 	return cmd
 }
 
@@ -416,4 +403,19 @@ func (a *app) showBackups(b fleet.BackupStatus) error {
 		t.row("error", b.Error)
 	}
 	return t.flush()
+}
+
+func (a *app) completeMembers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
+		return s.ListMembers(ctx, limit)
+	}, func(v apiv1.MemberStatus) string { return string(v.ID) })
+}
+
+// completeRegions completes member regions.
+func (a *app) completeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	names, directive := completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
+		return s.ListMembers(ctx, limit)
+	}, func(v apiv1.MemberStatus) string { return string(v.Region) })
+	slices.Sort(names)
+	return slices.Compact(names), directive
 }

@@ -3,13 +3,10 @@ package cli
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"os"
 	"slices"
 
@@ -30,17 +27,13 @@ func (a *app) clusterSnapshot() *cobra.Command {
 
 func (a *app) snapshotSave() *cobra.Command {
 	return &cobra.Command{
-		Use: "save FILE", Short: "Save a snapshot to a file", Args: exactArgs("FILE"),
+		Use: "save FILE", Short: "Save a snapshot to a file", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Save a snapshot that includes all acknowledged writes to FILE (mode 0600). Use - for standard output.\n" +
 			"The file is created only after the snapshot is complete and verified.",
 		Example: "  fleetctl cluster snapshot save edgefleet.snapshot",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
-				return err
-			}
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			var e snapshot.Envelope
-			save := func(w io.Writer) error {
+			save := func(w io.Writer) (err error) {
 				e, err = saveSnapshot(cmd.Context(), s, w)
 				return err
 			}
@@ -54,7 +47,7 @@ func (a *app) snapshotSave() *cobra.Command {
 				return a.printValue(e)
 			}
 			return a.printLine("saved %s: cluster %s, incarnation %d, index %d, state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
-		},
+		}),
 	}
 }
 
@@ -74,7 +67,7 @@ func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelo
 		}
 		done <- result{e, err}
 	}()
-	err := s.Download(ctx, apiPath("cluster", "snapshot"), io.MultiWriter(w, pw))
+	err := s.SaveSnapshot(ctx, io.MultiWriter(w, pw))
 	_ = pw.CloseWithError(err) // always returns nil
 	v := <-done
 	if err != nil {
@@ -85,7 +78,7 @@ func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelo
 
 func (a *app) snapshotInspect() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect FILE", Short: "Verify a snapshot and show its metadata", Args: exactArgs("FILE"),
+		Use: "inspect FILE", Short: "Verify a snapshot and show its metadata", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Verify a snapshot's checksum and show its metadata. This command works offline and does not check the\n" +
 			"key-encryption key. Exits 1 if the snapshot is corrupt.",
 		Example: "  fleetctl cluster snapshot inspect edgefleet.snapshot",
@@ -149,7 +142,7 @@ const restoreLong = "Restore tenants, hosts, rules and node groups from a snapsh
 
 func (a *app) snapshotRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore FILE", Short: "Restore a snapshot into a running cluster", Args: exactArgs("FILE"), Long: restoreLong,
+		Use: "restore FILE", Short: "Restore a snapshot into a running cluster", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles, Long: restoreLong,
 		Example: "  fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key",
 	}
 	recovery := recoveryKeyFlag(cmd)
@@ -171,7 +164,7 @@ func (a *app) snapshotRestore() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		c, err := client.Get[apiv1.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
+		c, err := s.GetCluster(cmd.Context(), client.ClusterOptions{})
 		if err != nil {
 			return err
 		}
@@ -200,16 +193,7 @@ func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed
 	if err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
-	statement, err := json.Marshal(signed)
-	if err != nil {
-		return fmt.Errorf("encode statement: %w", err)
-	}
-	var rec fleet.IncarnationRecord
-	raw, err := s.Upload(ctx, apiPath("cluster", "restores"), map[string]string{
-		"Content-Type":        snapshot.MediaType,
-		"Content-Digest":      "sha-256=:" + base64.StdEncoding.EncodeToString(sum.Sum(nil)) + ":",
-		"Edgefleet-Statement": base64.StdEncoding.EncodeToString(statement),
-	}, f, size, &rec)
+	rec, err := s.RestoreSnapshot(ctx, client.SnapshotRestore{Snapshot: f, Size: size, SHA256: sum.Sum(nil), Statement: signed}, s.record)
 	var pending *apiv1.PendingApprovalError
 	if errors.As(err, &pending) {
 		a.notef("after approval, rerun this command with the same file")
@@ -217,10 +201,7 @@ func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed
 	if err != nil {
 		return err
 	}
-	if a.isJSON() {
-		return a.printJSON(raw)
-	}
-	return a.printLine("state restored as incarnation %d; nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
+	return s.report("state restored as incarnation %d; nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
 }
 
 func recoveryKeyFlag(cmd *cobra.Command) *string {
@@ -248,13 +229,13 @@ func (a *app) clusterIncarnation() *cobra.Command {
 
 func (a *app) incarnationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListIncarnations(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("cluster", "incarnations")}, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "STARTED"}, func(r fleet.IncarnationRecord) []any {
+			return printTable(s, items, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "STARTED"}, func(r fleet.IncarnationRecord) []any {
 				from, signed := "", "no (not accepted by nodes)"
 				if r.Snapshot != nil {
 					from = fmt.Sprintf("index %d of incarnation %d", r.Snapshot.Index, r.Snapshot.Incarnation)
@@ -264,7 +245,7 @@ func (a *app) incarnationList() *cobra.Command {
 				}
 				return []any{r.Number, r.From, r.Cause, from, signed, a.age(r.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
@@ -284,7 +265,7 @@ func (a *app) incarnationStart() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		c, err := client.Get[apiv1.ClusterStatus](cmd.Context(), s.Client, apiPath("cluster"), nil)
+		c, err := s.GetCluster(cmd.Context(), client.ClusterOptions{})
 		if err != nil {
 			return err
 		}
@@ -292,9 +273,11 @@ func (a *app) incarnationStart() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "incarnations"), apiv1.IncarnationStart{Statement: signed}, func(r fleet.IncarnationRecord) error {
-			return a.printLine("incarnation %d started; nodes follow at their next poll", r.Number)
-		})
+		r, err := s.StartIncarnation(cmd.Context(), apiv1.IncarnationStart{Statement: signed}, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("incarnation %d started; nodes follow at their next poll", r.Number)
 	}
 	return cmd
 }

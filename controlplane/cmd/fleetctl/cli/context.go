@@ -261,3 +261,11 @@ func (a *app) saveConfig(c config) error {
 func replaceFile(path string, fill func(*os.File) error) error {
 	return atomicfile.Replace(path, 0o600, fill)
 }
+
+func (a *app) completeContexts(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	c, err := a.loadConfig()
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveError
+	}
+	return slices.Sorted(maps.Keys(c.Contexts)), cobra.ShellCompDirectiveNoFileComp
+}

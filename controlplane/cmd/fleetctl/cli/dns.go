@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *app) dnsCommand() *cobra.Command {
@@ -19,13 +18,13 @@ func (a *app) zoneShow() *cobra.Command {
 		Long: "Show the zone's serial, name servers and secondaries, the nodes in DNS, and why other nodes are\n" +
 			"withdrawn. The data comes from the leader, or from the responding member if there is no leader.",
 		Example: "  fleetctl dns zone show\n  fleetctl dns zone show -o json",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			res, err := s.GetZone(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("dns", "zone"), a.showZone)
-		},
+			return printResult(s, res, a.showZone)
+		}),
 	}
 }
 
@@ -99,17 +98,12 @@ func (a *app) zoneCheck() *cobra.Command {
 		Long: "Query every member and secondary over UDP and TCP from the responding member. Checks that each answer\n" +
 			"is authoritative, that serials and NS records agree, and that the parent zone delegates to them.",
 		Example: "  fleetctl dns zone check",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			checks, err := s.CheckDNS(cmd.Context(), s.record)
 			if err != nil {
 				return err
 			}
-			var raw []byte
-			var checks apiv1.Page[fleet.Check]
-			if err := s.read(cmd.Context(), apiPath("dns", "checks"), nil, &raw, &checks); err != nil {
-				return err
-			}
-			return a.showChecks(raw, checks)
-		},
+			return a.showChecks(s, checks)
+		}),
 	}
 }

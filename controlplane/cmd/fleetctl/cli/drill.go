@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -111,13 +110,13 @@ func (a *app) showDrill(d fleet.Drill) error {
 
 // restoreDrill starts a restore drill on the leader and waits for its result.
 func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet.Drill, error) {
-	d, err := client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), apiv1.DrillCreate{Kind: fleet.DrillRestore})
+	d, err := s.StartDrill(ctx, apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	for err == nil && d.State == fleet.DrillRunning {
 		if !retry.Sleep(ctx, 250*time.Millisecond) {
 			return d, fleet.NewError(fleet.ErrTimeout, "timeout", "drill %s did not finish within %s and is still running on the leader: see 'fleetctl drill list'", d.ID, timeout)
 		}
 		var now fleet.Drill
-		if now, err = client.Get[fleet.Drill](ctx, s.Client, apiPath("drills", d.ID), nil); errors.Is(err, fleet.ErrUnavailable) || ctx.Err() != nil {
+		if now, err = s.GetDrill(ctx, d.ID); errors.Is(err, fleet.ErrUnavailable) || ctx.Err() != nil {
 			now, err = d, nil // keep polling: the next leader reports the outcome
 		}
 		d = now
@@ -127,16 +126,16 @@ func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet
 
 func (a *app) drillList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List drill results, oldest first", Example: "  fleetctl drill list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List drill results, oldest first", Example: "  fleetctl drill list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListDrills(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("drills")}, []string{"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED"}, func(d fleet.Drill) []any {
+			return printTable(s, items, []string{"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED"}, func(d fleet.Drill) []any {
 				return []any{d.ID, d.Kind, d.Target, d.State, time.Duration(d.RTO) * time.Millisecond, time.Duration(d.RPO) * time.Millisecond, d.Acknowledged, d.Lost, a.age(d.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
@@ -230,7 +229,7 @@ func (a *app) planLoss(ctx context.Context, c apiv1.ClusterStatus, kind fleet.Dr
 		if isVictim {
 			continue
 		}
-		if _, err := client.Get[apiv1.ClusterStatus](ctx, l.clients[m.ID], apiPath("cluster"), nil); err != nil {
+		if _, err := l.clients[m.ID].GetCluster(ctx, client.ClusterOptions{}); err != nil {
 			unreachable = append(unreachable, string(m.ID))
 			continue
 		}
@@ -250,7 +249,7 @@ func (a *app) planLoss(ctx context.Context, c apiv1.ClusterStatus, kind fleet.Dr
 
 // runLossDrill kills members while writing markers, and continues until writes are acknowledged again.
 func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, kind fleet.DrillKind, t drillTarget, yes bool) (fleet.Drill, error) {
-	c, err := client.Get[apiv1.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
+	c, err := s.GetCluster(ctx, client.ClusterOptions{})
 	if err != nil {
 		return fleet.Drill{}, err
 	}
@@ -270,7 +269,7 @@ func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, 
 	if w.survivors, err = client.New(l.options); err != nil {
 		return fleet.Drill{}, err
 	}
-	if w.drill, err = client.Post[fleet.Drill](ctx, s.Client, apiPath("drills"), apiv1.DrillCreate{Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum}); err != nil {
+	if w.drill, err = s.StartDrill(ctx, apiv1.DrillCreate{Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum}); err != nil {
 		return fleet.Drill{}, err
 	}
 	if err := w.run(ctx); err != nil {
@@ -328,7 +327,7 @@ func (w *markerWriter) run(ctx context.Context) error {
 // crash kills a member or, with check, only verifies that it would accept the request. A member that dies before it
 // responds counts as killed.
 func (w *markerWriter) crash(ctx context.Context, id string, check bool) error {
-	err := w.clients[fleet.MemberID(id)].Do(ctx, http.MethodPost, apiPath("cluster", "members", id, "crash"), nil, apiv1.MemberCrash{Drill: w.drill.ID, Check: check}, nil, client.NoRetry())
+	err := w.clients[fleet.MemberID(id)].CrashMember(ctx, fleet.MemberID(id), apiv1.MemberCrash{Drill: w.drill.ID, Check: check})
 	if !check && errors.Is(err, fleet.ErrOutcomeUnknown) {
 		return nil
 	}
@@ -340,8 +339,7 @@ func (w *markerWriter) write(ctx context.Context) error {
 	next := w.drill
 	next.Marker++
 	for ctx.Err() == nil {
-		var got fleet.Drill
-		err := w.survivors.Do(ctx, http.MethodPatch, apiPath("drills", next.ID), nil, apiv1.DrillUpdate{Drill: next}, &got, client.IfMatch(next))
+		got, err := w.survivors.UpdateDrill(ctx, next.ID, apiv1.DrillUpdate{Drill: next}, client.IfMatch(next))
 		if err == nil {
 			w.recordAck(got)
 			return nil
@@ -350,7 +348,7 @@ func (w *markerWriter) write(ctx context.Context) error {
 			return err
 		}
 		// The outcome is unknown, so read the record back.
-		now, err := client.Get[fleet.Drill](ctx, w.survivors, apiPath("drills", next.ID), nil)
+		now, err := w.survivors.GetDrill(ctx, next.ID)
 		switch {
 		case errors.Is(err, fleet.ErrNotFound): // the record is gone, and with it every acknowledged write
 			w.lost += int(w.drill.Marker) + 1
@@ -389,7 +387,7 @@ func (w *markerWriter) finish(ctx context.Context) (fleet.Drill, error) {
 	back := 0
 	for _, id := range w.ids {
 		for ctx.Err() == nil {
-			if _, err := client.Get[apiv1.ClusterStatus](ctx, w.clients[fleet.MemberID(id)], apiPath("cluster"), nil); err == nil {
+			if _, err := w.clients[fleet.MemberID(id)].GetCluster(ctx, client.ClusterOptions{}); err == nil {
 				back++
 				break
 			}
@@ -417,12 +415,12 @@ func (w *markerWriter) record(ctx context.Context, d fleet.Drill) (fleet.Drill, 
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
 	for {
-		out, last := fleet.Drill{}, d
-		err := w.survivors.Do(end, http.MethodPatch, apiPath("drills", d.ID), nil, apiv1.DrillUpdate{Drill: d}, &out, client.IfMatch(d))
+		last := d
+		out, err := w.survivors.UpdateDrill(end, d.ID, apiv1.DrillUpdate{Drill: d}, client.IfMatch(d))
 		if err == nil {
 			return out, nil
 		}
-		if now, getErr := client.Get[fleet.Drill](end, w.survivors, apiPath("drills", d.ID), nil); getErr == nil {
+		if now, getErr := w.survivors.GetDrill(end, d.ID); getErr == nil {
 			if now.State != fleet.DrillRunning {
 				return now, nil
 			}

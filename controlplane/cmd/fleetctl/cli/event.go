@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -34,24 +32,13 @@ func (a *app) eventList() *cobra.Command {
 		Example: "  fleetctl event list --since 1h --status blocked\n  fleetctl event list --host shop.example.com --type sqli --all -o json",
 	}
 	f := cmd.Flags()
-	host := f.String("host", "", "filter by host")
-	kind := f.String("type", "", "filter by attack type")
-	status := f.String("status", "", "filter by status: blocked or monitored")
-	attack := f.String("attack", "", "filter by attack ID")
+	q := a.eventFilterFlags(cmd)
 	since := f.String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
 	limit := f.Int("limit", 50, "maximum number of results")
 	all := f.Bool("all", false, "list all results")
-	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
-	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{}
-		for name, v := range map[string]string{"host": *host, "type": *kind, "status": *status, "attack": *attack} {
-			if v != "" {
-				q.Set(name, v)
-			}
-		}
-		if err := a.setTime(cmd, q, "since", *since); err != nil {
+		var err error
+		if q.Since, err = a.parseFilterTime(cmd, *since); err != nil {
 			return err
 		}
 		n, err := resolveLimit(cmd, *limit, *all)
@@ -63,24 +50,37 @@ func (a *app) eventList() *cobra.Command {
 			return err
 		}
 		header := []string{"TIME", "HOST", "TYPE", "STATUS", "CLIENT", "METHOD", "PATH", "RULES", "EVENT"}
-		l := listing{path: s.path("events"), query: q, cursor: "cursor", limit: n}
-		return printList(cmd.Context(), a, s, l, header, func(e fleet.Event) []any {
+		items, err := s.ListEvents(cmd.Context(), s.tenant, *q, client.Limit(n), s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, header, func(e fleet.Event) []any {
 			return []any{a.age(e.Time), e.Host, e.Type, e.Status, e.ClientIP, e.Method, e.Path, ruleIDs(e), e.ID}
 		})
 	}
 	return cmd
 }
 
-// setTime parses text and sets it as the query parameter name. It does nothing if text is empty.
-func (a *app) setTime(cmd *cobra.Command, q url.Values, name, text string) error {
+// parseFilterTime parses a bound of a time range, in whole seconds. It returns the zero time if text is empty.
+func (a *app) parseFilterTime(cmd *cobra.Command, text string) (time.Time, error) {
 	if text == "" {
-		return nil
+		return time.Time{}, nil
 	}
 	t, err := a.parseTime(cmd, text)
-	if err == nil {
-		q.Set(name, t.UTC().Format(time.RFC3339))
-	}
-	return err
+	return t.Truncate(time.Second), err
+}
+
+// eventFilterFlags registers the flags that select events, except for the time range.
+func (a *app) eventFilterFlags(cmd *cobra.Command) *client.EventFilter {
+	q, f := &client.EventFilter{}, cmd.Flags()
+	f.StringVar((*string)(&q.Host), "host", "", "filter by host")
+	f.StringVar((*string)(&q.Type), "type", "", "filter by attack type")
+	f.StringVar(&q.Status, "status", "", "filter by status: blocked or monitored")
+	f.StringVar((*string)(&q.Attack), "attack", "", "filter by attack ID")
+	completeFlag(cmd, "host", a.completeHosts)
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
+	return q
 }
 
 // resolveLimit returns the item limit selected by --limit and --all. Zero means no limit.
@@ -123,7 +123,7 @@ func ruleIDs(e fleet.Event) string {
 
 func (a *app) eventShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17", Args: exactArgs("EVENT"),
+		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17", Args: exactArgs("EVENT"), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
 				return err
@@ -132,7 +132,11 @@ func (a *app) eventShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("events", args[0]), a.showEvent)
+			res, err := s.GetEvent(cmd.Context(), s.tenant, fleet.EventID(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showEvent)
 		},
 	}
 }
@@ -186,13 +190,9 @@ func (a *app) eventTail() *cobra.Command {
 		Long: "Stream attack events until interrupted. With -o json, print one event per line. If a member becomes\n" +
 			"unavailable, the stream resumes on another at the same position.",
 		Example: "  fleetctl event tail\n  fleetctl event tail -o json | jq .path",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 			// Fail fast on a wrong address, token or tenant. Later failures are retried.
-			if _, err := s.Raw(cmd.Context(), http.MethodGet, s.path("events"), url.Values{"limit": {"1"}}, nil); err != nil {
+			if _, err := s.ListEvents(cmd.Context(), s.tenant, client.EventFilter{}, client.Limit(1)); err != nil {
 				return err
 			}
 			if !a.isJSON() {
@@ -201,25 +201,19 @@ func (a *app) eventTail() *cobra.Command {
 				}
 			}
 			return a.streamEvents(cmd, s)
-		},
+		}),
 	}
 }
 
 // streamEvents streams events until the command is canceled, reconnecting as needed.
 func (a *app) streamEvents(cmd *cobra.Command, s *session) error {
 	onError := func(err error) { a.notef("fleetctl: %v; reconnecting", err) }
-	return s.Follow(cmd.Context(), s.path("events:tail"), nil, onError, a.tailEvent)
-}
-
-func (a *app) tailEvent(data []byte) error {
-	if a.isJSON() {
-		return write(a.Out, append(data[:len(data):len(data)], '\n'))
-	}
-	var e fleet.Event
-	if err := json.Unmarshal(data, &e); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the event (%v): check that fleetctl is not older than the control plane", err)
-	}
-	return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host), e.ClientIP, e.Method+" "+e.Path)
+	return s.FollowEvents(cmd.Context(), s.tenant, onError, func(e fleet.Event) error {
+		if a.isJSON() {
+			return write(a.Out, s.recordedLine())
+		}
+		return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host), e.ClientIP, e.Method+" "+e.Path)
+	}, s.record)
 }
 
 // tailLine prints one event with fixed column widths, because future rows are unknown.
@@ -246,11 +240,8 @@ func (a *app) eventQuery() *cobra.Command {
 	limit := f.Int("limit", 50, "maximum number of groups")
 	all := f.Bool("all", false, "list all groups")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{"where": *where}
-		setIfNotEmpty(q, "group_by", strings.Join(*groupBy, ","))
-		setIfNotEmpty(q, "select", strings.Join(*sel, ","))
-		setIfNotEmpty(q, "order_by", strings.Join(*orderBy, ","))
-		if err := times(q); err != nil {
+		q := client.EventQuery{Select: *sel, GroupBy: *groupBy, Where: *where, OrderBy: *orderBy}
+		if err := times(&q.Since, &q.Until); err != nil {
 			return err
 		}
 		n, err := resolveLimit(cmd, *limit, *all)
@@ -266,8 +257,11 @@ func (a *app) eventQuery() *cobra.Command {
 		for i, c := range columns {
 			header[i] = strings.ToUpper(c)
 		}
-		l := listing{path: s.path("events:query"), query: q, cursor: "cursor", limit: n}
-		return printList(cmd.Context(), a, s, l, header, func(row map[string]json.RawMessage) []any {
+		items, err := s.QueryEvents(cmd.Context(), s.tenant, q, client.Limit(n), s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, header, func(row map[string]json.RawMessage) []any {
 			cells := make([]any, len(columns))
 			for i, c := range columns {
 				var text string
@@ -282,51 +276,42 @@ func (a *app) eventQuery() *cobra.Command {
 	return cmd
 }
 
-// timeFlags registers --since and --until and returns a function that adds them to a query.
-func (a *app) timeFlags(cmd *cobra.Command) func(url.Values) error {
+// timeFlags registers --since and --until and returns a function that parses them.
+func (a *app) timeFlags(cmd *cobra.Command) func(since, until *time.Time) error {
 	since := cmd.Flags().String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
 	until := cmd.Flags().String("until", "", "end time (exclusive), in the same format as --since")
-	return func(q url.Values) error {
-		for name, text := range map[string]string{"since": *since, "until": *until} {
-			if err := a.setTime(cmd, q, name, text); err != nil {
-				return err
-			}
+	return func(start, end *time.Time) (err error) {
+		if *start, err = a.parseFilterTime(cmd, *since); err != nil {
+			return err
 		}
-		return nil
+		*end, err = a.parseFilterTime(cmd, *until)
+		return err
 	}
 }
 
 func (a *app) eventExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"),
+		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Write attack events to FILE (mode 0600), oldest first. Use - for standard output. The file is created\n" +
 			"only when the export is complete. In CSV, cells that look like spreadsheet formulas are prefixed with '.",
 		Example: "  fleetctl event export --since 7d events.ndjson\n  fleetctl event export --format csv --type sqli --since 24h sqli.csv",
 	}
 	f := cmd.Flags()
 	format := f.String("format", "ndjson", "file format: ndjson or csv")
-	host := f.String("host", "", "filter by host")
-	kind := f.String("type", "", "filter by attack type")
-	status := f.String("status", "", "filter by status: blocked or monitored")
-	attack := f.String("attack", "", "filter by attack ID")
+	q := a.eventFilterFlags(cmd)
 	times := a.timeFlags(cmd)
 	completeFlag(cmd, "format", completeWords("ndjson", "csv"))
-	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
-	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		q := url.Values{}
-		for name, v := range map[string]string{"format": *format, "host": *host, "type": *kind, "status": *status, "attack": *attack} {
-			setIfNotEmpty(q, name, v)
-		}
-		if err := times(q); err != nil {
+		if err := times(&q.Since, &q.Until); err != nil {
 			return err
 		}
 		s, err := a.tenantSession(cmd)
 		if err != nil {
 			return err
 		}
-		get := func(ctx context.Context, w io.Writer) error { return s.Fetch(ctx, s.path("events:export"), q, w) }
+		get := func(ctx context.Context, w io.Writer) error {
+			return s.ExportEvents(ctx, s.tenant, client.EventExport{EventFilter: *q, Format: *format}, w)
+		}
 		if args[0] == "-" {
 			return get(cmd.Context(), a.Out)
 		}
@@ -355,7 +340,7 @@ func downloadToFile(ctx context.Context, path string, get func(context.Context, 
 
 func (a *app) eventMark() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"),
+		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Add an expiring rule that ignores the event's attack type at the same host, path and point. If the\n" +
 			"event has no point, the rule covers the whole path. A masked path segment (*) matches any segment.\n\n" +
 			"The output shows the share of last week's hits that the rule would have suppressed. Use --dry-run to\n" +
@@ -378,7 +363,7 @@ func (a *app) eventMark() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		e, err := client.Get[fleet.Event](cmd.Context(), s.Client, s.path("events", args[0]), nil)
+		e, err := s.GetEvent(cmd.Context(), s.tenant, fleet.EventID(args[0]))
 		if err != nil {
 			return err
 		}
@@ -398,7 +383,11 @@ func (a *app) eventMark() *cobra.Command {
 			spec.Comment = "false positive: event " + args[0]
 		}
 		if *dry {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: spec}, a.showRuleImpact)
+			res, err := s.EstimateRuleImpact(cmd.Context(), s.tenant, apiv1.RuleImpact{Spec: spec}, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showRuleImpact)
 		}
 		return a.addRule(cmd, "rule", "", spec)
 	}
@@ -438,17 +427,21 @@ func (a *app) eventLedger() *cobra.Command {
 	node := cmd.Flags().String("node", "", "filter by node")
 	times := a.timeFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q := url.Values{}
-		setIfNotEmpty(q, "node", *node)
-		if err := times(q); err != nil {
+		q := client.LedgerFilter{Node: fleet.NodeID(*node)}
+		if err := times(&q.Since, &q.Until); err != nil {
 			return err
 		}
-		s, err := a.optionalTenantSession(cmd, q)
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
+		q.Tenant = s.tenant
 		header := []string{"TENANT", "NODE", "DETECTED", "STORED", "SAMPLED", "SPOOLED", "DROPPED", "MISSING", "ACCOUNT"}
-		return printList(cmd.Context(), a, s, listing{path: "/v1/events/ledger", query: q, cursor: "cursor"}, header, func(e fleet.EventLedger) []any {
+		items, err := s.ListEventLedgers(cmd.Context(), q, s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, header, func(e fleet.EventLedger) []any {
 			dropped := uint64(0)
 			for _, n := range e.Dropped {
 				dropped += n
@@ -457,21 +450,4 @@ func (a *app) eventLedger() *cobra.Command {
 		})
 	}
 	return cmd
-}
-
-// optionalTenantSession returns a session for listings that span tenants. It adds a tenant filter to q unless the
-// caller is an operator who selected no tenant.
-func (a *app) optionalTenantSession(cmd *cobra.Command, q url.Values) (*session, error) {
-	vendor, err := a.operatorWithoutTenant(cmd)
-	if err != nil {
-		return nil, err
-	}
-	if vendor {
-		return a.session()
-	}
-	s, err := a.tenantSession(cmd)
-	if err == nil {
-		q.Set("tenant", string(s.tenant))
-	}
-	return s, err
 }

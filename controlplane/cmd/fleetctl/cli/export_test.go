@@ -21,6 +21,3 @@ func (s testProgress) End()                      { s.end() }
 
 // Root returns the root command.
 func Root(o Options) *cobra.Command { return (&app{Options: o}).root() }
-
-// StaleReads lists the commands that accept --stale.
-var StaleReads = staleReads

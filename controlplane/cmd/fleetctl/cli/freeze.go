@@ -2,12 +2,12 @@ package cli
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -40,35 +40,42 @@ func (a *app) createFreeze(ctx context.Context, in apiv1.FreezeCreate) error {
 	if err != nil {
 		return err
 	}
-	return call(ctx, a, s, http.MethodPost, apiPath("freezes"), in, func(f fleet.Freeze) error {
-		return a.printLine("freeze %s is active until %s; to lift it, run: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
-	})
+	f, err := s.CreateFreeze(ctx, in, s.record)
+	if err != nil {
+		return err
+	}
+	return s.report("freeze %s is active until %s; to lift it, run: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
 }
 
 func (a *app) freezeList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List freezes", Args: exactArgs(), Example: "  fleetctl freeze list",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListFreezes(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
+			return printTable(s, items, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
 				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.CreatedBy, f.Reason, f.Only}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) freezeLift() *cobra.Command {
 	return &cobra.Command{
 		Use: "lift ID", Short: "Lift a freeze", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			if err := s.DeleteFreeze(cmd.Context(), args[0], s.record); err != nil {
 				return err
 			}
-			return a.deleteObject(cmd.Context(), s, apiPath("freezes", args[0]), nil, "freeze "+args[0]+" lifted")
-		},
+			return s.report("freeze %s lifted", args[0])
+		}),
 	}
+}
+
+func (a *app) completeFreezes(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Freeze, error) {
+		return s.ListFreezes(ctx, limit)
+	}, func(v fleet.Freeze) string { return string(v.ID) })
 }

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"net/http"
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,69 +17,68 @@ func (a *app) groupCommand() *cobra.Command {
 
 func (a *app) groupAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Create a node group", Args: exactArgs("NAME"), Example: "  fleetctl group add eu --form hybrid",
+		Use: "add NAME", Short: "Create a node group", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl group add eu --form hybrid",
 		Long: "Create a node group. A hybrid or on_premise group runs on a client's machines: the first tenant placed in it becomes its owner, and it never serves another tenant.",
 	}
 	var spec fleet.GroupSpec
 	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge), "deployment form: security_edge, hybrid or on_premise")
 	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		g := fleet.Group{Name: fleet.GroupName(args[0]), Spec: spec}
-		if err := g.Validate(); err != nil {
+		name := fleet.GroupName(args[0])
+		if err := (fleet.Group{Name: name, Spec: spec}).Validate(); err != nil {
 			return err
 		}
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPut, apiPath("groups", args[0]), nil, spec, client.IfNoneMatch())
+		g, err := s.PutGroup(cmd.Context(), name, spec, client.IfNoneMatch(), s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(g fleet.Group) error {
-			return a.printLine("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
-		})
+		return s.report("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
 	}
 	return cmd
 }
 
 func (a *app) groupList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List node groups", Example: "  fleetctl group list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List node groups", Example: "  fleetctl group list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListGroups(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("groups")}, []string{"GROUP", "FORM", "OWNER", "AGE"}, func(g fleet.Group) []any {
+			return printTable(s, items, []string{"GROUP", "FORM", "OWNER", "AGE"}, func(g fleet.Group) []any {
 				return []any{g.Name, g.Spec.Form, g.Owner, a.age(g.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) groupShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exactArgs("NAME"),
+		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exactArgs("NAME"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeGroups),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			g, err := s.GetGroup(cmd.Context(), fleet.GroupName(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("groups", args[0]), func(g fleet.Group) error {
-				t := newTable(a.Out)
-				t.row("group", g.Name)
-				t.row("form", g.Spec.Form)
-				if g.ClientOwned() {
-					t.row("owner", g.Owner)
-				}
-				t.row("managed rules", rulesetText(g))
-				t.row("created", a.age(g.CreatedAt))
-				t.row("revision", g.Revision)
-				return t.flush()
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("group", g.Name)
+			t.row("form", g.Spec.Form)
+			if g.ClientOwned() {
+				t.row("owner", g.Owner)
+			}
+			t.row("managed rules", rulesetText(g))
+			t.row("created", a.age(g.CreatedAt))
+			t.row("revision", g.Revision)
+			return t.flush()
+		}),
 	}
 }
 
@@ -90,13 +89,13 @@ func (a *app) groupKeys() *cobra.Command {
 			"keys cannot decrypt later deliveries. After 'group rekey', the output also shows how many\n" +
 			"certificates still use an old private key.",
 		ValidArgsFunction: firstArg(a.completeGroups),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			res, err := s.GetGroupKeys(cmd.Context(), fleet.GroupName(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("groups", args[0], "keys"), a.showGroupKeys)
-		},
+			return printResult(s, res, a.showGroupKeys)
+		}),
 	}
 }
 
@@ -126,13 +125,18 @@ func (a *app) groupRekey() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("groups", args[0], "rekey"), in, func(e fleet.GroupEpoch) error {
-			next := "certificates keep their private keys"
-			if !in.EpochOnly {
-				next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
-			}
-			return a.printLine("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
-		})
+		e, err := s.RekeyGroup(cmd.Context(), fleet.GroupName(args[0]), in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		next := "certificates keep their private keys"
+		if !in.EpochOnly {
+			next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
+		}
+		return a.printLine("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
 	}
 	return cmd
 }
@@ -178,12 +182,7 @@ func (a *app) groupCanary() *cobra.Command {
 		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
 	}
 	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		path := apiPath("groups", args[0], "canary")
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		showPolicy := func(p fleet.CanaryPolicy) error {
 			if p.BakeSeconds == 0 {
 				return a.printLine("group %s has no canary: changes go to all nodes at once", p.Group)
@@ -191,12 +190,26 @@ func (a *app) groupCanary() *cobra.Command {
 			return a.printLine("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
 		}
 		if !cmd.Flags().Changed("bake") {
-			return get(cmd.Context(), a, s, path, showPolicy)
+			res, err := s.GetCanaryPolicy(cmd.Context(), fleet.GroupName(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, showPolicy)
 		}
 		if *bake != bake.Truncate(time.Second) {
 			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, apiv1.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
-	}
+		res, err := s.SetCanaryPolicy(cmd.Context(), fleet.GroupName(args[0]), apiv1.CanarySet{BakeSeconds: int(bake.Seconds())}, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, showPolicy)
+	})
 	return cmd
+}
+
+func (a *app) completeGroups(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Group, error) {
+		return s.ListGroups(ctx, limit)
+	}, func(v fleet.Group) string { return string(v.Name) })
 }

@@ -1,8 +1,7 @@
 package cli
 
 import (
-	"net/http"
-	"net/url"
+	"context"
 	"strconv"
 	"strings"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -17,12 +17,6 @@ import (
 
 func (a *app) hostCommand() *cobra.Command {
 	return commandGroup("host", "Manage protected hosts", "", a.hostAdd(), a.hostList(), a.hostShow(), a.hostSet(), a.hostCheck(), a.hostWait(), a.hostDelete(), a.hostEndpoints())
-}
-
-// hostPath canonicalizes a user-supplied hostname and returns its API path.
-func (s *session) hostPath(typed string, rest ...string) (path string, name fleet.HostName, err error) {
-	name, err = hostname.Canonical(typed)
-	return s.path(append([]string{"hosts", string(name)}, rest...)...), name, err
 }
 
 // originFlags holds the --origin and --region flags.
@@ -52,7 +46,7 @@ func (o *originFlags) parse() (origins []fleet.Origin, regions []fleet.RegionNam
 
 func (a *app) hostAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Add a protected host", Args: exactArgs("NAME"),
+		Use: "add NAME", Short: "Add a protected host", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long:    "Add a protected host and print the two DNS records to create. Traffic is unaffected until you create\nthe second record.",
 		Example: "  fleetctl host add shop.example.com --origin https://203.0.113.10\n  fleetctl host add shop.example.com --origin https://203.0.113.10 --mode block --region eu\n  fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'",
 	}
@@ -87,7 +81,11 @@ func (a *app) hostAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("hosts"), in, a.showAdded)
+		res, err := s.CreateHost(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showAdded)
 	}
 	return cmd
 }
@@ -148,17 +146,16 @@ func (a *app) showRecords(records []fleet.Record) error {
 
 func (a *app) hostList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListHosts(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			l := listing{path: s.path("hosts"), cursor: "cursor"}
-			return printList(cmd.Context(), a, s, l, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"}, func(h fleet.Host) []any {
+			return printTable(s, items, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"}, func(h fleet.Host) []any {
 				return []any{h.Name, h.Observed.Status, h.Observed.Phase, h.Spec.Mode, originURLs(h), a.age(h.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
@@ -172,52 +169,26 @@ func originURLs(h fleet.Host) string {
 
 func (a *app) hostShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a host's status and DNS records", Args: exactArgs("NAME"),
+		Use: "show NAME", Short: "Show a host's status and DNS records", Args: exactArgs("NAME"), Annotations: allowStale(),
 		Example:           "  fleetctl host show shop.example.com\n  fleetctl host show shop.example.com --watch",
 		ValidArgsFunction: firstArg(a.completeHosts),
 	}
 	watch := watchFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !*watch {
-			return a.callHost(cmd, http.MethodGet, args[0], a.showHost)
-		}
-		s, err := a.tenantSession(cmd)
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		name, err := hostname.Canonical(args[0])
 		if err != nil {
 			return err
 		}
-		path, _, err := s.hostPath(args[0])
+		if *watch {
+			return s.WatchHost(cmd.Context(), s.tenant, name, a.watchOptions(), redraw(s, a.showHost), s.record)
+		}
+		res, err := s.GetHost(cmd.Context(), s.tenant, name, s.record)
 		if err != nil {
 			return err
 		}
-		return watchObject(cmd.Context(), a, s, path, a.showHost)
-	}
+		return printResult(s, res, a.showHost)
+	})
 	return cmd
-}
-
-// callHost sends a request without a body for a host.
-func (a *app) callHost(cmd *cobra.Command, method, typed string, show func(apiv1.HostView) error, rest ...string) error {
-	s, err := a.tenantSession(cmd)
-	if err != nil {
-		return err
-	}
-	path, _, err := s.hostPath(typed, rest...)
-	if err != nil {
-		return err
-	}
-	return call(cmd.Context(), a, s, method, path, nil, show)
-}
-
-// changeHost updates a host, failing on a concurrent modification.
-func (a *app) changeHost(cmd *cobra.Command, typed string, in apiv1.HostUpdate, show func(apiv1.HostView) error) error {
-	s, err := a.tenantSession(cmd)
-	if err != nil {
-		return err
-	}
-	path, _, err := s.hostPath(typed)
-	if err != nil {
-		return err
-	}
-	return patchObject(cmd.Context(), a, s, path, func(apiv1.HostView) any { return in }, show)
 }
 
 func (a *app) showHost(h apiv1.HostView) error {
@@ -417,20 +388,17 @@ func (a *app) hostDelete() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		path := s.path("hosts", string(name))
 		// Read before prompting, so that the deletion applies only to the revision that the user confirmed.
-		before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
-		if err != nil {
-			return err
-		}
-		if err := a.confirm(cmd, *yes, "deleting host", string(name)); err != nil {
-			return err
-		}
-		q := url.Values{}
-		if *force {
-			q.Set("force", "true")
-		}
-		return a.deleteIfUnchanged(cmd.Context(), s, path, q, before, "host "+string(name)+" deleted")
+		get := func(o client.Option) (apiv1.HostView, error) { return s.GetHost(cmd.Context(), s.tenant, name, o) }
+		return modify(get, func(h apiv1.HostView) error {
+			if err := a.confirm(cmd, *yes, "deleting host", string(name)); err != nil {
+				return err
+			}
+			if err := s.DeleteHost(cmd.Context(), s.tenant, name, client.DeleteHostOptions{Force: *force}, client.IfMatch(h), s.record); err != nil {
+				return err
+			}
+			return s.report("host %s deleted", name)
+		})
 	}
 	return cmd
 }
@@ -468,26 +436,27 @@ func (a *app) hostEndpoints() *cobra.Command {
 			"parameters with their value type (numbers, words or texts). No other data about benign requests leaves\n" +
 			"a node. Anything sent by fewer than three clients is omitted.",
 		Example: "  fleetctl host endpoints shop.example.com",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			l, err := s.ListEndpoints(cmd.Context(), s.tenant, fleet.HostName(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("hosts", args[0], "endpoints"), func(l apiv1.EndpointList) error {
-				if len(l.Items) == 0 {
-					return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			if len(l.Items) == 0 {
+				return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")
+			}
+			t := newTable(a.Out, "METHOD", "PATH", "REQUESTS", "PARAMETERS")
+			for _, e := range l.Items {
+				parameters := make([]string, len(e.Parameters))
+				for i, p := range e.Parameters {
+					parameters[i] = request.PointString(p.Point) + " (" + kindText(p) + ")"
 				}
-				t := newTable(a.Out, "METHOD", "PATH", "REQUESTS", "PARAMETERS")
-				for _, e := range l.Items {
-					parameters := make([]string, len(e.Parameters))
-					for i, p := range e.Parameters {
-						parameters[i] = request.PointString(p.Point) + " (" + kindText(p) + ")"
-					}
-					t.row(e.Method, e.Path, e.Requests, strings.Join(parameters, ", "))
-				}
-				return t.flush()
-			})
-		},
+				t.row(e.Method, e.Path, e.Requests, strings.Join(parameters, ", "))
+			}
+			return t.flush()
+		}),
 	}
 }
 
@@ -500,4 +469,10 @@ func kindText(p fleet.ParameterUsage) string {
 		return "words"
 	}
 	return "numbers"
+}
+
+func (a *app) completeHosts(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Host, error) {
+		return s.ListHosts(ctx, s.tenant, limit)
+	}, func(v fleet.Host) string { return string(v.Name) })
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 const hostSetLong = "Update a host. --origin and --region replace the current lists, and --region '' selects all regions. Use\n" +
@@ -177,24 +177,22 @@ func (a *app) editHost(cmd *cobra.Command, typed string, edit func(apiv1.HostVie
 	if err != nil {
 		return err
 	}
-	path, _, err := s.hostPath(typed)
+	name, err := hostname.Canonical(typed)
 	if err != nil {
 		return err
 	}
-	var before []byte
-	var read apiv1.HostView
-	if err := s.read(cmd.Context(), path, nil, &before, &read); err != nil {
-		return err
-	}
-	in, err := edit(read)
-	if err != nil {
-		return err
-	}
-	raw, err := s.Raw(cmd.Context(), http.MethodPatch, path, nil, in, client.IfMatch(read))
-	if err != nil {
-		return s.explainConflict(cmd.Context(), path, before, err)
-	}
-	return printResponse(a, raw, show)
+	get := func(o client.Option) (apiv1.HostView, error) { return s.GetHost(cmd.Context(), s.tenant, name, o) }
+	return modify(get, func(h apiv1.HostView) error {
+		in, err := edit(h)
+		if err != nil {
+			return err
+		}
+		res, err := s.UpdateHost(cmd.Context(), s.tenant, name, in, client.IfMatch(h), s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, show)
+	})
 }
 
 // tlsText summarizes the non-default TLS settings.

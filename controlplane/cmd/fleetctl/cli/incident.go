@@ -1,12 +1,13 @@
 package cli
 
 import (
-	"net/http"
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -20,7 +21,7 @@ func (a *app) incidentCommand() *cobra.Command {
 func (a *app) incidentOpen() *cobra.Command {
 	var in fleet.IncidentSpec
 	cmd := &cobra.Command{
-		Use: "open TITLE", Short: "Open an incident", Args: exactArgs("TITLE"),
+		Use: "open TITLE", Short: "Open an incident", Args: exactArgs("TITLE"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Open an incident. Failed rollouts open one automatically.\n\n" +
 			"Tenants listed in --affects see the title and all reasons, but not other tenants, operators or nodes.\n" +
 			"--hold-rollouts blocks rollouts until the incident is resolved, except those started with --emergency.",
@@ -47,38 +48,40 @@ func (a *app) incidentOpen() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents"), in, func(i fleet.Incident) error {
-			return a.printLine("incident %s opened; to acknowledge it, run: fleetctl incident ack %[1]s", i.ID)
-		})
+		i, err := s.OpenIncident(cmd.Context(), in, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("incident %s opened; to acknowledge it, run: fleetctl incident ack %[1]s", i.ID)
 	}
 	return cmd
 }
 
 func (a *app) incidentList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List incidents, unresolved first", Example: "  fleetctl incident list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List incidents, unresolved first", Example: "  fleetctl incident list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListIncidents(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("incidents")}, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"}, func(i fleet.Incident) []any {
+			return printTable(s, items, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"}, func(i fleet.Incident) []any {
 				return []any{i.ID, i.Severity, i.State, a.age(i.CreatedAt), i.Group, i.Rollout, i.Title}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) incidentShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ID", Short: "Show an incident and its history", Example: "  fleetctl incident show in-0123456789abcdef", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeIncidents),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		Use: "show ID", Short: "Show an incident and its history", Example: "  fleetctl incident show in-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(), ValidArgsFunction: firstArg(a.completeIncidents),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			res, err := s.GetIncident(cmd.Context(), args[0], s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("incidents", args[0]), a.showIncident)
-		},
+			return printResult(s, res, a.showIncident)
+		}),
 	}
 }
 
@@ -112,15 +115,19 @@ func (a *app) incidentAdvance(verb string, to fleet.IncidentState, short, reason
 	}
 	affects := cmd.Flags().StringSlice("affects", nil, "additional affected tenants, who can see the incident")
 	completeFlag(cmd, "affects", a.completeTenants)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		in := apiv1.IncidentAdvance{State: to, Tenants: nonEmpty[fleet.TenantID](*affects)}
+		i, err := s.AdvanceIncident(cmd.Context(), args[0], in, s.record)
 		if err != nil {
 			return err
 		}
-		in := apiv1.IncidentAdvance{State: to, Tenants: nonEmpty[fleet.TenantID](*affects)}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents", args[0], "state"), in, func(i fleet.Incident) error {
-			return a.printLine("incident %s is %s", i.ID, i.State)
-		})
-	}
+		return s.report("incident %s is %s", i.ID, i.State)
+	})
 	return cmd
+}
+
+func (a *app) completeIncidents(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Incident, error) {
+		return s.ListIncidents(ctx, limit)
+	}, func(v fleet.Incident) string { return string(v.ID) })
 }

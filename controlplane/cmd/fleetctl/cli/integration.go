@@ -1,8 +1,7 @@
 package cli
 
 import (
-	"encoding/json"
-	"net/http"
+	"context"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -25,14 +25,9 @@ func (a *app) integrationCommand() *cobra.Command {
 		a.integrationDelete(), a.integrationDeliveries(), a.integrationReplay())
 }
 
-func (a *app) completeIntegrations(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := a.tenantSession(cmd)
-	return complete(cmd, s, err, func() listing { return listing{path: s.path("integrations")} }, "id")
-}
-
 func (a *app) integrationAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME [URL]", Short: "Add an integration", Args: minArgs(1, "NAME", "URL"),
+		Use: "add NAME [URL]", Short: "Add an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Add an integration. The URL scheme selects its kind:\n\n" +
 			"  https://…                     webhook, signed per the Standard Webhooks specification\n" +
 			"  syslog+tls://HOST:6514        syslog (RFC 5424) over TLS; syslog+tcp://HOST:601 for plain TCP\n" +
@@ -69,9 +64,14 @@ func (a *app) integrationAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations"), in, func(i apiv1.IntegrationCreated) error {
-			return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
-		})
+		i, err := s.CreateIntegration(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
 	}
 	return cmd
 }
@@ -89,81 +89,75 @@ func (a *app) showSecret(i apiv1.IntegrationCreated, done string) error {
 func (a *app) integrationList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List integrations and their delivery status", Example: "  fleetctl integration list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			header := []string{"NAME", "KIND", "TARGET", "FORMAT", "STATUS", "SENT", "LAST", "NOTICE"}
+			items, err := s.ListIntegrations(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			header := []string{"NAME", "KIND", "TARGET", "FORMAT", "STATUS", "SENT", "LAST", "NOTICE"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("integrations")}, header, func(i apiv1.IntegrationView) []any {
+			return printTable(s, items, header, func(i apiv1.IntegrationView) []any {
 				last := ""
 				if i.Last != nil {
 					last = a.age(i.Last.At)
 				}
 				return []any{i.ID, i.Kind, i.Target, i.Spec.Format, i.Status, i.Sent, last, i.Notice}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) integrationShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show an integration", Example: "  fleetctl integration show siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			i, err := s.GetIntegration(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("integrations", args[0]), func(i apiv1.IntegrationView) error {
-				t := newTable(a.Out)
-				t.row("integration", i.ID)
-				t.row("kind", i.Kind)
-				t.row("target", i.Target)
-				t.row("format", i.Spec.Format)
-				t.row("type filter", joinComma(i.Spec.Types))
-				t.row("host filter", joinComma(i.Spec.Hosts))
-				t.row("blocked only", i.Spec.Blocked)
-				t.row("minimum severity", i.Spec.Severity)
-				t.row("status", i.Status)
-				t.row("notice", i.Notice)
-				t.row("events sent", i.Sent)
-				if r := i.Replay; i.Integration.Replay != nil {
-					state := "pending"
-					if r != nil && r.ID == i.Integration.Replay.ID {
-						state = strconv.FormatUint(r.Events, 10) + " events so far"
-						if r.Done {
-							state = "done, " + strconv.FormatUint(r.Events, 10) + " events"
-						}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("integration", i.ID)
+			t.row("kind", i.Kind)
+			t.row("target", i.Target)
+			t.row("format", i.Spec.Format)
+			t.row("type filter", joinComma(i.Spec.Types))
+			t.row("host filter", joinComma(i.Spec.Hosts))
+			t.row("blocked only", i.Spec.Blocked)
+			t.row("minimum severity", i.Spec.Severity)
+			t.row("status", i.Status)
+			t.row("notice", i.Notice)
+			t.row("events sent", i.Sent)
+			if r := i.Replay; i.Integration.Replay != nil {
+				state := "pending"
+				if r != nil && r.ID == i.Integration.Replay.ID {
+					state = strconv.FormatUint(r.Events, 10) + " events so far"
+					if r.Done {
+						state = "done, " + strconv.FormatUint(r.Events, 10) + " events"
 					}
-					t.row("replay", "from "+i.Integration.Replay.Since.Format(time.RFC3339)+": "+state)
 				}
-				t.row("created", a.age(i.CreatedAt))
-				return t.flush()
-			})
-		},
+				t.row("replay", "from "+i.Integration.Replay.Since.Format(time.RFC3339)+": "+state)
+			}
+			t.row("created", a.age(i.CreatedAt))
+			return t.flush()
+		}),
 	}
 }
 
 func (a *app) integrationTest() *cobra.Command {
 	return &cobra.Command{
 		Use: "test NAME", Short: "Send a test event", Example: "  fleetctl integration test siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.TestIntegration(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			raw, err := s.Raw(cmd.Context(), http.MethodPost, s.path("integrations", args[0], "test"), nil, nil)
-			if err != nil {
-				return err
-			}
-			var r apiv1.IntegrationTestResult
-			if err := json.Unmarshal(raw, &r); err == nil && !r.OK {
+			if !r.OK {
 				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s", args[0], r.Reason)
 			}
-			return printResponse(a, raw, func(r apiv1.IntegrationTestResult) error {
-				return a.printLine("test event for %s delivered in %d ms", args[0], r.DurationMS)
-			})
-		},
+			return s.report("test event for %s delivered in %d ms", args[0], r.DurationMS)
+		}),
 	}
 }
 
@@ -197,28 +191,41 @@ func (a *app) integrationSet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		path := s.path("integrations", args[0])
 		if *rotate {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "rotate"), apiv1.IntegrationRotate{Overlap: overlap.String()}, func(i apiv1.IntegrationCreated) error {
-				return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+", then with the new secret only")
-			})
-		}
-		var applyErr error
-		edit := func(i apiv1.IntegrationView) any {
-			applyErr = r.apply(a, cmd, &i.Spec)
-			in.Spec = &i.Spec
-			return in
+			i, err := s.RotateIntegrationSecret(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), apiv1.IntegrationRotate{Overlap: overlap.String()}, s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+", then with the new secret only")
 		}
 		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // validate before sending any request
 			return err
 		}
-		err = patchObject(cmd.Context(), a, s, path, edit, func(i apiv1.IntegrationView) error { return a.printLine("integration %s updated", i.ID) })
-		if applyErr != nil {
-			return applyErr
+		i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), in, func(spec *fleet.IntegrationSpec) error { return r.apply(a, cmd, spec) })
+		if err != nil {
+			return err
 		}
-		return err
+		return s.report("integration %s updated", i.ID)
 	}
 	return cmd
+}
+
+// editIntegration sends in with the spec that edit derives from the current one, and records the response. It fails on
+// a concurrent modification.
+func (s *session) editIntegration(ctx context.Context, id fleet.IntegrationID, in apiv1.IntegrationUpdate, edit func(*fleet.IntegrationSpec) error) (updated fleet.Integration, err error) {
+	get := func(o client.Option) (apiv1.IntegrationView, error) { return s.GetIntegration(ctx, s.tenant, id, o) }
+	err = modify(get, func(i apiv1.IntegrationView) error {
+		if err := edit(&i.Spec); err != nil {
+			return err
+		}
+		in.Spec = &i.Spec
+		updated, err = s.UpdateIntegration(ctx, s.tenant, id, in, client.IfMatch(i), s.record)
+		return err
+	})
+	return updated, err
 }
 
 // integrationSwitch returns the enable or disable command.
@@ -230,50 +237,47 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long: short + ". Once enabled, it receives undelivered events from the last 72 hours.\nUse 'fleetctl integration replay' for older events.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), apiv1.IntegrationUpdate{}, func(spec *fleet.IntegrationSpec) error {
+				spec.Disabled = disabled
+				return nil
+			})
 			if err != nil {
 				return err
 			}
-			edit := func(i apiv1.IntegrationView) any {
-				i.Spec.Disabled = disabled
-				return apiv1.IntegrationUpdate{Spec: &i.Spec}
-			}
-			return patchObject(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i apiv1.IntegrationView) error {
-				return a.printLine("integration %s %sd", i.ID, verb)
-			})
-		},
+			return s.report("integration %s %sd", i.ID, verb)
+		}),
 	}
 }
 
 func (a *app) integrationDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Aliases: []string{"rm"}, Short: "Delete an integration", Example: "  fleetctl integration delete siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
+		Use: "delete NAME", Short: "Delete an integration", Example: "  fleetctl integration delete siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			id := fleet.IntegrationID(args[0])
+			get := func(o client.Option) (apiv1.IntegrationView, error) {
+				return s.GetIntegration(cmd.Context(), s.tenant, id, o)
 			}
-			path := s.path("integrations", args[0])
-			before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
-			if err != nil {
-				return err
-			}
-			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "integration "+args[0]+" deleted")
-		},
+			return modify(get, func(current apiv1.IntegrationView) error {
+				if err := s.DeleteIntegration(cmd.Context(), s.tenant, id, client.IfMatch(current), s.record); err != nil {
+					return err
+				}
+				return s.report("integration %s deleted", id)
+			})
+		}),
 	}
 }
 
 func (a *app) integrationDeliveries() *cobra.Command {
 	return &cobra.Command{
 		Use: "deliveries NAME", Short: "List recent deliveries, newest first", Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			header := []string{"DELIVERY", "TIME", "EVENTS", "RESULT", "STATUS", "ATTEMPTS", "DURATION", "REASON"}
+			items, err := s.ListDeliveries(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.recordItems)
 			if err != nil {
 				return err
 			}
-			header := []string{"DELIVERY", "TIME", "EVENTS", "RESULT", "STATUS", "ATTEMPTS", "DURATION", "REASON"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("integrations", args[0], "deliveries")}, header, func(d fleet.Delivery) []any {
+			return printTable(s, items, header, func(d fleet.Delivery) []any {
 				result, status := "failed", ""
 				if d.OK {
 					result = "ok"
@@ -283,7 +287,7 @@ func (a *app) integrationDeliveries() *cobra.Command {
 				}
 				return []any{d.ID, a.age(d.At), d.Events, result, status, d.Attempts, strconv.FormatInt(d.DurationMS, 10) + " ms", d.Reason}
 			})
-		},
+		}),
 	}
 }
 
@@ -316,9 +320,11 @@ func (a *app) integrationReplay() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "replay"), in, func(i fleet.Integration) error {
-			return a.printLine("replaying events from %s to %s to %s", i.Replay.Since.Format(time.RFC3339), i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
-		})
+		i, err := s.ReplayEvents(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), in, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("replaying events from %s to %s to %s", i.Replay.Since.Format(time.RFC3339), i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
 	}
 	return cmd
 }
@@ -427,4 +433,10 @@ func nonEmpty[T ~string](words []string) (out []T) {
 		}
 	}
 	return out
+}
+
+func (a *app) completeIntegrations(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.IntegrationView, error) {
+		return s.ListIntegrations(ctx, s.tenant, limit)
+	}, func(v apiv1.IntegrationView) string { return string(v.ID) })
 }

@@ -4,9 +4,7 @@ import (
 	"bufio"
 	"context"
 	"errors"
-	"net/http"
 	"net/netip"
-	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -90,12 +88,16 @@ func (a *app) changeLists(cmd *cobra.Command, in apiv1.ListsChange, show func(ap
 	if err != nil {
 		return err
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, s.path("iplists", "entries"), in, show)
+	res, err := s.ChangeIPLists(cmd.Context(), s.tenant, in, s.record)
+	if err != nil {
+		return err
+	}
+	return printResult(s, res, show)
 }
 
 func (a *app) iplistDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete TARGET…", Aliases: []string{"rm", "remove"}, Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"), ValidArgsFunction: a.completeField("target", "iplists", "entries"),
+		Use: "delete TARGET…", Aliases: []string{"remove"}, Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"), ValidArgsFunction: a.completeListTargets,
 		Example: "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeLists(cmd, apiv1.ListsChange{Remove: args}, func(out apiv1.ListsChanged) error {
@@ -114,47 +116,37 @@ func (a *app) iplistList() *cobra.Command {
 	cmd := &cobra.Command{Use: "list", Short: "List entries, excluding feeds", Args: exactArgs(), Example: "  fleetctl iplist list --list deny"}
 	list := cmd.Flags().String("list", "", "filter by list: allow, deny or gray")
 	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.tenantSession(cmd)
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+		q := client.IPListFilter{List: fleet.IPList(*list)}
+		header := []string{"TARGET", "LIST", "EXPIRES", "BY", "REASON", "AGE"}
+		items, err := s.ListIPListEntries(cmd.Context(), s.tenant, q, s.recordItems)
 		if err != nil {
 			return err
 		}
-		q := url.Values{}
-		setIfNotEmpty(q, "list", *list)
-		header := []string{"TARGET", "LIST", "EXPIRES", "BY", "REASON", "AGE"}
-		return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e apiv1.ListEntryView) []any {
+		return printTable(s, items, header, func(e apiv1.ListEntryView) []any {
 			end := a.age(e.ExpiresAt)
 			if e.Expired {
 				end = "expired"
 			}
 			return []any{e.Target, e.List, end, e.CreatedBy, e.Reason, a.age(e.UpdatedAt)}
 		})
-	}
+	})
 	return cmd
 }
 
 func (a *app) iplistCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check ADDRESS", Short: "Show which list applies to an address", Args: exactArgs("ADDRESS"), Example: "  fleetctl iplist check 203.0.113.7",
+		Use: "check ADDRESS", Short: "Show which list applies to an address", Args: exactArgs("ADDRESS"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl iplist check 203.0.113.7",
 	}
 	country := cmd.Flags().String("country", "", "country of the address, such as DE (only nodes have geolocation databases)")
 	asn := cmd.Flags().Uint32("asn", 0, "autonomous system number of the address")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.tenantSession(cmd)
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		res, err := s.CheckAddress(cmd.Context(), s.tenant, client.AddressQuery{Address: args[0], Country: *country, ASN: *asn}, s.record)
 		if err != nil {
 			return err
 		}
-		q := url.Values{"address": {args[0]}}
-		setIfNotEmpty(q, "country", *country)
-		if *asn != 0 {
-			q.Set("asn", strconv.FormatUint(uint64(*asn), 10))
-		}
-		raw, err := s.Raw(cmd.Context(), http.MethodGet, s.path("iplists", "check"), q, nil)
-		if err != nil {
-			return err
-		}
-		return printResponse(a, raw, a.showChecked)
-	}
+		return printResult(s, res, a.showChecked)
+	})
 	return cmd
 }
 
@@ -186,26 +178,26 @@ func (a *app) showChecked(c apiv1.ListCheckResult) error {
 
 func (a *app) iplistHistory() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history [TARGET]", Short: "Show the change history of the lists", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeField("target", "iplists", "entries")),
+		Use: "history [TARGET]", Short: "Show the change history of the lists", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeListTargets),
 		Long:    "Show changes to one target or to all lists, newest first, as recorded in the audit log.",
 		Example: "  fleetctl iplist history 203.0.113.7",
 	}
 	limit := cmd.Flags().IntP("limit", "n", 50, "maximum number of audit entries to read")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
-		tenant := string(s.tenant)
-		q := url.Values{"object": {"iplists/" + tenant}, "tenant": {tenant}, "newest": {"true"}}
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		q := client.AuditFilter{Object: "iplists/" + string(s.tenant), Tenant: s.tenant, Newest: true}
 		target := ""
 		if len(args) > 0 {
+			var err error
 			if target, err = fleet.ParseListTarget(args[0]); err != nil {
 				return err
 			}
 		}
 		header := []string{"TIME", "ACTOR", "TARGET", "OLD LIST", "NEW LIST", "EXPIRES", "REASON"}
-		return printListRows(cmd.Context(), a, s, listing{path: apiPath("audit"), query: q, cursor: "cursor", limit: *limit}, header, func(e fleet.AuditEntry) [][]any {
+		items, err := s.ListAuditEntries(cmd.Context(), q, client.Limit(*limit), s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTableRows(s, items, header, func(e fleet.AuditEntry) [][]any {
 			var rows [][]any
 			for _, c := range listChanges(e) {
 				if target == "" || c.target == target {
@@ -214,7 +206,7 @@ func (a *app) iplistHistory() *cobra.Command {
 			}
 			return rows
 		})
-	}
+	})
 	return cmd
 }
 
@@ -258,7 +250,7 @@ const iplistImportLong = "Import a large list, such as a provider's address rang
 
 func (a *app) iplistImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
+		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds),
 		Example: "  fleetctl iplist import scanners -f scanners.txt --list deny --expires 7d",
 	}
 	f := cmd.Flags()
@@ -288,7 +280,7 @@ func (a *app) iplistImport() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.importFeed(cmd.Context(), s, args[0], in, prefixes)
+		return a.importFeed(cmd.Context(), s, fleet.FeedName(args[0]), in, prefixes)
 	}
 	return cmd
 }
@@ -332,9 +324,8 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 const stageBytes = 500 << 10
 
 // importFeed uploads the chunks that the feed lacks, then replaces the feed's chunk list.
-func (a *app) importFeed(ctx context.Context, s *session, name string, in apiv1.FeedWrite, prefixes []netip.Prefix) error {
-	path := s.path("iplists", "feeds", name)
-	old, err := client.Get[fleet.Feed](ctx, s.Client, path, nil)
+func (a *app) importFeed(ctx context.Context, s *session, name fleet.FeedName, in apiv1.FeedWrite, prefixes []netip.Prefix) error {
+	old, err := s.GetFeed(ctx, s.tenant, name)
 	condition := client.IfMatch(old)
 	if errors.Is(err, fleet.ErrNotFound) {
 		condition, err = client.IfNoneMatch(), nil
@@ -348,7 +339,7 @@ func (a *app) importFeed(ctx context.Context, s *session, name string, in apiv1.
 		if len(send.Chunks) == 0 {
 			return nil
 		}
-		_, err := s.Raw(ctx, http.MethodPost, path+"/chunks", nil, send)
+		err := s.StageFeedChunks(ctx, s.tenant, name, send)
 		send.Chunks, size = nil, 0
 		return err
 	}
@@ -368,72 +359,79 @@ func (a *app) importFeed(ctx context.Context, s *session, name string, in apiv1.
 	if err := flush(); err != nil {
 		return err
 	}
-	return call(ctx, a, s, http.MethodPut, path, in, func(f fleet.Feed) error {
-		return a.printLine("feed %s has %d ranges on the %s list %s; uploaded %d bytes; follow the deployment with 'fleetctl "+
-			"ruleset status --kind lists --wait'", f.Name, f.Prefixes, f.List, untilText(f.ExpiresAt), sent)
-	}, condition)
+	f, err := s.PutFeed(ctx, s.tenant, name, in, condition, s.record)
+	if err != nil {
+		return err
+	}
+	return s.report("feed %s has %d ranges on the %s list %s; uploaded %d bytes; follow the deployment with 'fleetctl "+
+		"ruleset status --kind lists --wait'", f.Name, f.Prefixes, f.List, untilText(f.ExpiresAt), sent)
 }
 
 func (a *app) iplistExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export [FEED]", Short: "Export a feed or the individual entries", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
+		Use: "export [FEED]", Short: "Export a feed or the individual entries", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds),
 		Long: "Print a feed's addresses and ranges in the format of 'fleetctl iplist import'. Without FEED, print the\n" +
 			"individual entries with their list, expiry and reason.",
 		Example: "  fleetctl iplist export scanners > scanners.txt",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			if len(args) > 0 {
-				b, err := s.Raw(cmd.Context(), http.MethodGet, s.path("iplists", "feeds", args[0], "prefixes"), nil, nil)
+				b, err := s.ExportFeed(cmd.Context(), s.tenant, fleet.FeedName(args[0]))
 				if err != nil {
 					return err
 				}
 				return write(a.Out, b)
 			}
-			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: url.Values{}, cursor: "cursor"}, nil, func(e apiv1.ListEntryView) []any {
+			items, err := s.ListIPListEntries(cmd.Context(), s.tenant, client.IPListFilter{}, s.recordItems)
+			if err != nil {
+				return err
+			}
+			return printTable(s, items, nil, func(e apiv1.ListEntryView) []any {
 				return []any{e.Target, "# " + string(e.List), untilText(e.ExpiresAt), e.Reason}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) iplistFeeds() *cobra.Command {
 	return &cobra.Command{
 		Use: "feeds", Short: "List feeds", Args: exactArgs(), Example: "  fleetctl iplist feeds",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "BY", "REASON", "AGE"}
+			items, err := s.ListFeeds(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "BY", "REASON", "AGE"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "feeds"), cursor: "cursor"}, header, func(f fleet.Feed) []any {
+			return printTable(s, items, header, func(f fleet.Feed) []any {
 				return []any{f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.CreatedBy, f.Reason, a.age(f.UpdatedAt)}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) iplistDeleteFeed() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete-feed FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.deleteTenantObject(cmd, "feed "+args[0]+" deleted", "iplists", "feeds", args[0])
-		},
+		Use: "delete-feed FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds), Example: "  fleetctl iplist delete-feed scanners",
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			id := fleet.FeedName(args[0])
+			get := func(o client.Option) (fleet.Feed, error) { return s.GetFeed(cmd.Context(), s.tenant, id, o) }
+			return modify(get, func(current fleet.Feed) error {
+				if err := s.DeleteFeed(cmd.Context(), s.tenant, id, client.IfMatch(current), s.record); err != nil {
+					return err
+				}
+				return s.report("feed %s deleted", id)
+			})
+		}),
 	}
 }
 
-// deleteTenantObject reads an object of the tenant and deletes it at that revision.
-func (a *app) deleteTenantObject(cmd *cobra.Command, done string, parts ...string) error {
-	s, err := a.tenantSession(cmd)
-	if err != nil {
-		return err
-	}
-	path := s.path(parts...)
-	before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
-	if err != nil {
-		return err
-	}
-	return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, done)
+func (a *app) completeListTargets(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ListEntryView, error) {
+		return s.ListIPListEntries(ctx, s.tenant, client.IPListFilter{}, limit)
+	}, func(v apiv1.ListEntryView) string { return v.Target })
+}
+
+func (a *app) completeFeeds(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Feed, error) {
+		return s.ListFeeds(ctx, s.tenant, limit)
+	}, func(v fleet.Feed) string { return string(v.Name) })
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -46,54 +45,55 @@ func (a *app) killSwitchOn() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("killswitches"), in, func(k fleet.KillSwitch) error {
-			return a.printLine("kill switch %s is on until %s; to turn it off, run: fleetctl killswitch off %[1]s\n"+
-				"follow the deployment with 'fleetctl killswitch list'", k.ID, k.ExpiresAt.Format(time.RFC3339))
-		})
+		k, err := s.CreateKillSwitch(cmd.Context(), in, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("kill switch %s is on until %s; to turn it off, run: fleetctl killswitch off %[1]s\n"+
+			"follow the deployment with 'fleetctl killswitch list'", k.ID, k.ExpiresAt.Format(time.RFC3339))
 	}
 	return cmd
 }
 
 func (a *app) killSwitchOff() *cobra.Command {
 	return &cobra.Command{
-		Use: "off ID", Short: "Turn off a kill switch", Args: exactArgs("ID"), Example: "  fleetctl killswitch off managed-rule-942100 --reason 'the rule is fixed'",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
+		Use: "off ID", Short: "Turn off a kill switch", Args: exactArgs("ID"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl killswitch off managed-rule-942100 --reason 'the rule is fixed'",
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			if err := s.DeleteKillSwitch(cmd.Context(), args[0], s.record); err != nil {
 				return err
 			}
-			return a.deleteObject(cmd.Context(), s, apiPath("killswitches", args[0]), nil, "kill switch "+args[0]+" is off; the change reaches one canary node per group first")
-		},
+			return s.report("kill switch %s is off; the change reaches one canary node per group first", args[0])
+		}),
 	}
 }
 
 func (a *app) killSwitchList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List active kill switches and groups where they are pending", Args: exactArgs(), Example: "  fleetctl killswitch list",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			switches, err := s.ListKillSwitches(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			err = printList(cmd.Context(), a, s, listing{path: apiPath("killswitches")}, []string{"ID", "TYPE", "VALUE", "TENANT", "EXPIRES", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
+			err = printTable(s, switches, []string{"ID", "TYPE", "VALUE", "TENANT", "EXPIRES", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
 				return []any{k.ID, k.Type, k.Value, k.Tenant, k.ExpiresAt.Format(time.RFC3339), k.CreatedBy, k.Reason}
 			})
 			if err != nil {
 				return err
 			}
 			return a.noteSwitchRollouts(cmd.Context(), s)
-		},
+		}),
 	}
 }
 
 // noteSwitchRollouts warns about groups whose latest kill switch rollout has not succeeded.
 func (a *app) noteSwitchRollouts(ctx context.Context, s *session) error {
-	all, err := s.rollouts(ctx)
+	all, err := s.ListRollouts(ctx)
 	if err != nil {
 		return err
 	}
 	seen := map[fleet.GroupName]bool{}
-	for _, r := range all.Items {
+	for _, r := range all {
 		if r.To.Kind != fleet.ReleaseKillSwitch || seen[r.Group] {
 			continue
 		}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -85,7 +84,11 @@ sent to the control plane and is not stored.`,
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("masks", "test"), in, a.showMasked)
+		res, err := s.TestMasks(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showMasked)
 	}
 	return cmd
 }
@@ -117,13 +120,13 @@ func (a *app) maskCoverage() *cobra.Command {
 		Long: "List parameters whose names suggest credentials or personal data and that no mask covers. Nodes collect\n" +
 			"parameter names, never values, and report a name after three clients have sent it.",
 		Example: "  fleetctl mask coverage",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			res, err := s.GetMaskCoverage(cmd.Context(), s.tenant, s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("masks", "coverage"), a.showCoverage)
-		},
+			return printResult(s, res, a.showCoverage)
+		}),
 	}
 }
 

@@ -1,13 +1,13 @@
 package cli
 
 import (
-	"net/http"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 const modeLong = "The mode determines how a host handles malicious requests:\n\n" +
@@ -42,11 +42,19 @@ func checkMode(m fleet.Mode) error {
 
 func (a *app) modeGet() *cobra.Command {
 	return &cobra.Command{
-		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"),
+		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeHosts),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callHost(cmd, http.MethodGet, args[0], func(h apiv1.HostView) error { return a.printLine("%s", h.Spec.Mode) })
-		},
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			name, err := hostname.Canonical(args[0])
+			if err != nil {
+				return err
+			}
+			h, err := s.GetHost(cmd.Context(), s.tenant, name, s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("%s", h.Spec.Mode)
+		}),
 	}
 }
 
@@ -59,7 +67,8 @@ func (a *app) modeSet() *cobra.Command {
 			if m == "" || checkMode(m) != nil {
 				return usagef(cmd, "invalid mode %q: use off, monitoring, safe_blocking, block or inherit", args[1])
 			}
-			return a.changeHost(cmd, args[0], apiv1.HostUpdate{Mode: &m}, func(h apiv1.HostView) error {
+			edit := func(apiv1.HostView) (apiv1.HostUpdate, error) { return apiv1.HostUpdate{Mode: &m}, nil }
+			return a.editHost(cmd, args[0], edit, func(h apiv1.HostView) error {
 				return a.printLine("mode of %s set to %s; follow the deployment with 'fleetctl ruleset status --kind config'", h.Name, h.Spec.Mode)
 			})
 		},

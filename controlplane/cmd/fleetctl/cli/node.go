@@ -2,16 +2,16 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -21,28 +21,24 @@ func (a *app) nodeCommand() *cobra.Command {
 
 func (a *app) nodeList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List nodes", Args: exactArgs(),
+		Use: "list", Short: "List nodes", Args: exactArgs(), Annotations: allowStale(),
 		Long: "List nodes with their release (RELEASE) and operating system (PATCHES) update status.\n\n" +
 			"Security updates and reboots are overdue after 30 days, other updates after 180 days, and the check for\n" +
 			"updates after 7 days.",
 		Example: "  fleetctl node list\n  fleetctl node list --overdue",
 	}
 	overdue := cmd.Flags().Bool("overdue", false, "only nodes with an overdue release or operating system update")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		header := []string{"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES"}
+		items, err := s.ListNodes(cmd.Context(), client.NodeFilter{Overdue: *overdue}, s.recordItems)
 		if err != nil {
 			return err
 		}
-		query := url.Values{}
-		if *overdue {
-			query.Set("overdue", "true")
-		}
-		header := []string{"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES"}
-		return printList(cmd.Context(), a, s, listing{path: apiPath("nodes"), cursor: "cursor", query: query}, header, func(n apiv1.NodeView) []any {
+		return printTable(s, items, header, func(n apiv1.NodeView) []any {
 			o := n.Observed
 			return []any{n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software, releaseStatusText(n), patchesText(n), addressesText(n.Node)}
 		})
-	}
+	})
 	return cmd
 }
 
@@ -93,20 +89,20 @@ func addressesText(n fleet.Node) string {
 
 func (a *app) nodeShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NODE", Short: "Show a node and its deployed configuration", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"),
+		Use: "show NODE", Short: "Show a node and its deployed configuration", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeNodes),
 	}
 	watch := watchFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		if *watch {
+			return s.WatchNode(cmd.Context(), fleet.NodeID(args[0]), a.watchOptions(), redraw(s, a.showNode), s.record)
+		}
+		res, err := s.GetNode(cmd.Context(), fleet.NodeID(args[0]), s.record)
 		if err != nil {
 			return err
 		}
-		if *watch {
-			return watchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), a.showNode)
-		}
-		return get(cmd.Context(), a, s, apiPath("nodes", args[0]), a.showNode)
-	}
+		return printResult(s, res, a.showNode)
+	})
 	return cmd
 }
 
@@ -175,6 +171,16 @@ func (a *app) showNode(v apiv1.NodeView) error {
 	return t.flush()
 }
 
+// editNode applies the update that edit returns and records the response. It fails on a concurrent modification.
+func (s *session) editNode(ctx context.Context, id fleet.NodeID, edit func(fleet.Node) apiv1.NodePatch) (updated fleet.Node, err error) {
+	get := func(o client.Option) (apiv1.NodeView, error) { return s.GetNode(ctx, id, o) }
+	err = modify(get, func(n apiv1.NodeView) error {
+		updated, err = s.UpdateNode(ctx, id, edit(n.Node), client.IfMatch(n), s.record)
+		return err
+	})
+	return updated, err
+}
+
 // nodeCordon returns the cordon or uncordon command.
 func (a *app) nodeCordon(cordon bool) *cobra.Command {
 	name, short, done := "cordon", "Remove a node from DNS and assign it no new work", "node %s cordoned: it is removed from DNS and keeps serving remaining clients"
@@ -183,16 +189,14 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 	}
 	return &cobra.Command{
 		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			edit := func(fleet.Node) apiv1.NodePatch { return apiv1.NodePatch{Cordoned: &cordon} }
+			n, err := s.editNode(cmd.Context(), fleet.NodeID(args[0]), edit)
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return apiv1.NodePatch{Cordoned: &cordon} }
-			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.printLine(done, n.ID)
-			})
-		},
+			return s.report(done, n.ID)
+		}),
 	}
 }
 
@@ -212,7 +216,10 @@ func (a *app) nodeRevoke() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.deleteObject(cmd.Context(), s, apiPath("nodes", args[0]), nil, fmt.Sprintf("node %s revoked", args[0]))
+		if err := s.RevokeNode(cmd.Context(), fleet.NodeID(args[0]), s.record); err != nil {
+			return err
+		}
+		return s.report("node %s revoked", args[0])
 	}
 	return cmd
 }
@@ -311,7 +318,7 @@ func (a *app) nodeLabel() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(n fleet.Node) any {
+			edit := func(n fleet.Node) apiv1.NodePatch {
 				labels := fleet.NodeLabels{}
 				maps.Copy(labels, n.Spec.Labels)
 				if labels[name] = value; value == "" {
@@ -319,9 +326,11 @@ func (a *app) nodeLabel() *cobra.Command {
 				}
 				return apiv1.NodePatch{Labels: &labels}
 			}
-			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.printLine("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
-			})
+			n, err := s.editNode(cmd.Context(), fleet.NodeID(args[0]), edit)
+			if err != nil {
+				return err
+			}
+			return s.report("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
 		},
 	}
 }
@@ -336,19 +345,13 @@ func (a *app) nodeUnlock() *cobra.Command {
 			"enroll the correct one again.",
 		Example: "  fleetctl node unlock n1 --reason 'the copy in rack 7 is off and wiped'",
 	}
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		n, err := s.UnlockNode(cmd.Context(), fleet.NodeID(args[0]), s.record)
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("nodes", args[0], "unlock"), nil, nil)
-		if err != nil {
-			return err
-		}
-		return printResponse(a, raw, func(n fleet.Node) error {
-			return a.printLine("node %s unlocked; it reconnects on its next attempt", n.ID)
-		})
-	}
+		return s.report("node %s unlocked; it reconnects on its next attempt", n.ID)
+	})
 	return cmd
 }
 
@@ -369,20 +372,16 @@ func (a *app) nodeUpgrade() *cobra.Command {
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the upgrade in progress instead of waiting for it")
 	completeFlag(cmd, "to", a.completeReleases)
 	f := followFlags(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		for _, id := range args {
 			in.Nodes = append(in.Nodes, fleet.NodeID(id))
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("nodes", "upgrade"), nil, in)
+		r, err := s.UpgradeNodes(cmd.Context(), in, s.record)
 		if err != nil {
 			return err
 		}
-		return a.showStarted(cmd.Context(), s, raw, f)
-	}
+		return a.showStarted(cmd.Context(), s, r, f)
+	})
 	return cmd
 }
 
@@ -401,10 +400,18 @@ func (a *app) nodeWeight() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			edit := func(fleet.Node) any { return apiv1.NodePatch{Weight: &weight} }
-			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.printLine("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
-			})
+			edit := func(fleet.Node) apiv1.NodePatch { return apiv1.NodePatch{Weight: &weight} }
+			n, err := s.editNode(cmd.Context(), fleet.NodeID(args[0]), edit)
+			if err != nil {
+				return err
+			}
+			return s.report("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
 		},
 	}
+}
+
+func (a *app) completeNodes(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeView, error) {
+		return s.ListNodes(ctx, client.NodeFilter{}, limit)
+	}, func(v apiv1.NodeView) string { return string(v.ID) })
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 const originLong = "An origin is a server behind a host. It is a URL with scheme (https, http, or h2c for cleartext HTTP/2\n" +
@@ -28,9 +28,17 @@ func (a *app) originList() *cobra.Command {
 		Use: "list HOST", Short: "List a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    "List a host's origins and their TLS verification settings. With -o json, print the whole host.",
 		Example: "  fleetctl origin list shop.example.com",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callHost(cmd, http.MethodGet, args[0], a.showOrigins)
-		},
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			name, err := hostname.Canonical(args[0])
+			if err != nil {
+				return err
+			}
+			res, err := s.GetHost(cmd.Context(), s.tenant, name, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showOrigins)
+		}),
 	}
 }
 
@@ -108,17 +116,17 @@ func (a *app) originHealth() *cobra.Command {
 		Use: "health HOST", Aliases: []string{"check"}, Short: "Show the health of a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    originHealthLong,
 		Example: "  fleetctl origin health shop.example.com",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			name, err := hostname.Canonical(args[0])
 			if err != nil {
 				return err
 			}
-			path, _, err := s.hostPath(args[0], "origins")
+			res, err := s.ListOrigins(cmd.Context(), s.tenant, name, s.record)
 			if err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodGet, path, nil, a.showOriginHealth)
-		},
+			return printResult(s, res, a.showOriginHealth)
+		}),
 	}
 }
 
@@ -174,14 +182,15 @@ func (a *app) originSet() *cobra.Command {
 		if err != nil {
 			return err
 		}
+		name, err := hostname.Canonical(args[0])
+		if err != nil {
+			return err
+		}
 		if *none {
-			path, _, err := s.hostPath(args[0], "origins", "certificate", "delete")
-			if err != nil {
+			if _, err := s.DeleteOriginCertificate(cmd.Context(), s.tenant, name, apiv1.OriginCertDelete{Origin: args[1]}, s.record); err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodPost, path, apiv1.OriginCertDelete{Origin: args[1]}, func(fleet.OriginCert) error {
-				return a.printLine("client certificate for %s removed", args[1])
-			})
+			return s.report("client certificate for %s removed", args[1])
 		}
 		in := apiv1.OriginCertSet{Origin: args[1]}
 		if in.Certificate, err = readPEM(*cert, "certificate", fleet.MaxOriginChainBytes); err != nil {
@@ -190,13 +199,11 @@ func (a *app) originSet() *cobra.Command {
 		if in.Key, err = readPEM(*key, "key", fleet.MaxOriginKeyBytes); err != nil {
 			return err
 		}
-		path, _, err := s.hostPath(args[0], "origins", "certificate")
+		c, err := s.SetOriginCertificate(cmd.Context(), s.tenant, name, in, s.record)
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, in, func(c fleet.OriginCert) error {
-			return a.printLine("nodes present %s to %s; it expires %s", c.Subject, c.Origin, a.expiry(c.NotAfter))
-		})
+		return s.report("nodes present %s to %s; it expires %s", c.Subject, c.Origin, a.expiry(c.NotAfter))
 	}
 	return cmd
 }

@@ -2,13 +2,9 @@ package cli
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"strconv"
 	"strings"
@@ -17,8 +13,6 @@ import (
 	"unicode"
 
 	"golang.org/x/term"
-
-	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func (a *app) isJSON() bool { return a.flags.output == "json" }
@@ -161,87 +155,52 @@ func compactDuration(d time.Duration) string {
 	return text
 }
 
-// pageSize is the API's maximum page size.
-const pageSize = 100
+// printRecorded prints the response that s.record stored.
+func (s *session) printRecorded() error { return s.app.printJSON(s.body) }
 
-// listing describes a paginated API list request.
-type listing struct {
-	path  string
-	query url.Values
-	// cursor is the name of the query parameter that takes the next-page token. It is empty for an unpaginated list.
-	cursor string
-	// limit is the maximum number of items. Zero means no limit.
-	limit int
+// recordedLine returns the response that s.record stored as one line of a stream.
+func (s *session) recordedLine() []byte { return append(bytes.TrimSpace(s.body), '\n') }
+
+// report prints a formatted line, or the recorded response with -o json.
+func (s *session) report(format string, args ...any) error {
+	if s.app.isJSON() {
+		return s.printRecorded()
+	}
+	return s.app.printLine(format, args...)
 }
 
-// each calls fn with the items of each page.
-func (l listing) each(ctx context.Context, s *session, fn func(items []json.RawMessage) error) error {
-	q := url.Values{}
-	maps.Copy(q, l.query)
-	remaining := l.limit
-	for {
-		if l.cursor != "" {
-			q.Set("limit", strconv.Itoa(pageSize))
-			if l.limit > 0 {
-				q.Set("limit", strconv.Itoa(min(remaining, pageSize)))
-			}
-		}
-		raw, err := s.Raw(ctx, http.MethodGet, l.path, q, nil)
-		if err != nil {
-			return err
-		}
-		var page struct {
-			Items []json.RawMessage `json:"items"`
-			Next  string            `json:"next"`
-		}
-		if err := json.Unmarshal(raw, &page); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-		}
-		if err := fn(page.Items); err != nil {
-			return err
-		}
-		remaining -= len(page.Items)
-		if page.Next == "" || l.cursor == "" || l.limit > 0 && remaining <= 0 {
-			return nil
-		}
-		if page.Next == q.Get(l.cursor) {
-			return fleet.NewError(fleet.ErrCorrupt, "", "pagination of %s does not advance", l.path)
-		}
-		q.Set(l.cursor, page.Next)
+// printResult prints v with show, or the recorded response with -o json.
+func printResult[T any](s *session, v T, show func(T) error) error {
+	if s.app.isJSON() {
+		return s.printRecorded()
 	}
+	return show(v)
 }
 
-// printList fetches a listing and prints it as a table or as one JSON object.
-func printList[T any](ctx context.Context, a *app, s *session, l listing, header []string, row func(T) []any) error {
-	return printListRows(ctx, a, s, l, header, func(v T) [][]any { return [][]any{row(v)} })
+// printTable prints one row per item, or the items that s.recordItems stored with -o json.
+func printTable[T any](s *session, items []T, header []string, row func(T) []any) error {
+	return printTableRows(s, items, header, func(v T) [][]any { return [][]any{row(v)} })
 }
 
-// printListRows is like printList but allows any number of rows per item.
-func printListRows[T any](ctx context.Context, a *app, s *session, l listing, header []string, rows func(T) [][]any) error {
-	var items []json.RawMessage
-	err := l.each(ctx, s, func(page []json.RawMessage) error {
-		items = append(items, page...)
-		return nil
-	})
-	if err != nil {
-		return err
+// printTableRows is like printTable but allows any number of rows per item.
+func printTableRows[T any](s *session, items []T, header []string, rows func(T) [][]any) error {
+	if s.app.isJSON() {
+		return s.app.printJSON([]byte(`{"items":` + jsonArray(s.items) + "}\n"))
 	}
-	if a.isJSON() {
-		raw := make([][]byte, len(items))
-		for i, item := range items {
-			raw[i] = item
-		}
-		return a.printJSON([]byte(`{"items":[` + string(bytes.Join(raw, []byte(","))) + "]}\n"))
-	}
-	t := newTable(a.Out, header...)
+	t := newTable(s.app.Out, header...)
 	for _, item := range items {
-		var v T
-		if err := json.Unmarshal(item, &v); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-		}
-		for _, row := range rows(v) {
+		for _, row := range rows(item) {
 			t.row(row...)
 		}
 	}
 	return t.flush()
+}
+
+// jsonArray joins JSON values into an array without reformatting them.
+func jsonArray(items []json.RawMessage) string {
+	parts := make([]string, len(items))
+	for i, item := range items {
+		parts[i] = string(item)
+	}
+	return "[" + strings.Join(parts, ",") + "]"
 }

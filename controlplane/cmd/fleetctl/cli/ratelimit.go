@@ -2,8 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -27,7 +25,7 @@ func (a *app) rateLimitCommand() *cobra.Command {
 
 func (a *app) rateLimitAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exactArgs("RATE"),
+		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exactArgs("RATE"), ValidArgsFunction: cobra.NoFileCompletions,
 		Example: "  fleetctl ratelimit add 5/m --host shop.example.com --path /login\n  fleetctl ratelimit add 100/s --burst 200 --delay 500ms --point '[[\"header\",\"X-API-KEY\"]]'",
 	}
 	f := cmd.Flags()
@@ -48,8 +46,8 @@ func (a *app) rateLimitAdd() *cobra.Command {
 			return err
 		}
 		limit.Burst, limit.DelayMS, limit.Status = *burst, int(*delay/time.Millisecond), *status
-		r := ruleFlags{kind: string(fleet.RuleRateLimit), conditions: *conditions}
-		spec, err := r.fromFlags(a, cmd)
+		flags := ruleFlags{kind: string(fleet.RuleRateLimit), conditions: *conditions}
+		spec, err := flags.fromFlags(a, cmd)
 		if err != nil {
 			return err
 		}
@@ -61,9 +59,11 @@ func (a *app) rateLimitAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{Spec: *spec}, func(r fleet.Rule) error {
-			return a.printLine("rate limit %s added: %s; follow the deployment with 'fleetctl ruleset status --wait'", r.ID, limitText(*r.Spec.RateLimit))
-		})
+		r, err := s.CreateRule(cmd.Context(), s.tenant, apiv1.RuleCreate{Spec: *spec}, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("rate limit %s added: %s; follow the deployment with 'fleetctl ruleset status --wait'", r.ID, limitText(*r.Spec.RateLimit))
 	}
 	return cmd
 }
@@ -102,19 +102,8 @@ func limitText(l fleet.RateLimit) string {
 
 // listRateLimits returns the tenant's rate limit rules.
 func listRateLimits(cmd *cobra.Command, s *session) ([]apiv1.RuleView, error) {
-	var list []apiv1.RuleView
-	q := url.Values{"limit": {"100"}}
-	for {
-		p, err := client.Get[apiv1.Page[apiv1.RuleView]](cmd.Context(), s.Client, s.path("rules"), q)
-		if err != nil {
-			return nil, err
-		}
-		list = append(list, slices.DeleteFunc(p.Items, func(r apiv1.RuleView) bool { return r.Spec.Kind != fleet.RuleRateLimit })...)
-		if p.Next == "" {
-			return list, nil
-		}
-		q.Set("cursor", p.Next)
-	}
+	all, err := s.ListRules(cmd.Context(), s.tenant, client.RuleFilter{})
+	return slices.DeleteFunc(all, func(r apiv1.RuleView) bool { return r.Spec.Kind != fleet.RuleRateLimit }), err
 }
 
 func countedBy(s fleet.RuleSpec) string {
@@ -127,11 +116,7 @@ func countedBy(s fleet.RuleSpec) string {
 func (a *app) rateLimitList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List rate limits", Args: exactArgs(), Example: "  fleetctl ratelimit list",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 			list, err := listRateLimits(cmd, s)
 			if err != nil {
 				return err
@@ -144,7 +129,7 @@ func (a *app) rateLimitList() *cobra.Command {
 				t.row(r.ID, ruleText(r.Spec), countedBy(r.Spec), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment)
 			}
 			return t.flush()
-		},
+		}),
 	}
 }
 
@@ -186,30 +171,24 @@ func (a *app) rateLimitStatus() *cobra.Command {
 			st := &limitStatus{Rule: r.ID, Limit: ruleText(r.Spec)}
 			byRule[string(r.ID)], out = st, append(out, st)
 		}
-		q := url.Values{"type": {string(fleet.AttackRateLimit)}, "since": {from.UTC().Format(time.RFC3339)}, "limit": {"100"}}
-		for seen := 0; seen < statusEvents; {
-			p, err := client.Get[apiv1.Page[fleet.Event]](cmd.Context(), s.Client, s.path("events"), q)
-			if err != nil {
-				return err
+		q := client.EventFilter{Type: fleet.AttackRateLimit, Since: from.Truncate(time.Second)}
+		events, err := s.ListEvents(cmd.Context(), s.tenant, q, client.Limit(statusEvents))
+		if err != nil {
+			return err
+		}
+		for _, e := range events {
+			if len(e.Rules) == 0 || byRule[e.Rules[0].ID] == nil {
+				continue // the limit has been deleted
 			}
-			for _, e := range p.Items {
-				if len(e.Rules) == 0 || byRule[e.Rules[0].ID] == nil {
-					continue // the limit has been deleted
-				}
-				st := byRule[e.Rules[0].ID]
-				st.Rejected += e.Hits()
-				if key := [2]string{e.Rules[0].ID, e.ClientIP}; !clients[key] {
-					clients[key] = true
-					st.Clients++
-				}
-				if e.Time.After(st.Last) {
-					st.Last = e.Time
-				}
+			st := byRule[e.Rules[0].ID]
+			st.Rejected += e.Hits()
+			if key := [2]string{e.Rules[0].ID, e.ClientIP}; !clients[key] {
+				clients[key] = true
+				st.Clients++
 			}
-			if seen += len(p.Items); p.Next == "" {
-				break
+			if e.Time.After(st.Last) {
+				st.Last = e.Time
 			}
-			q.Set("cursor", p.Next)
 		}
 		if a.isJSON() {
 			return a.printValue(map[string]any{"items": out})
@@ -225,9 +204,9 @@ func (a *app) rateLimitStatus() *cobra.Command {
 
 func (a *app) rateLimitDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete a rate limit", Args: exactArgs("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: firstArg(a.completeRules),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.deleteTenantObject(cmd, "rate limit "+args[0]+" deleted", "rules", args[0])
-		},
+		Use: "delete RULE", Short: "Delete a rate limit", Args: exactArgs("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: firstArg(a.completeRules),
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			return s.deleteRule(cmd.Context(), "rate limit", fleet.RuleID(args[0]))
+		}),
 	}
 }

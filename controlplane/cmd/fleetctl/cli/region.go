@@ -1,11 +1,12 @@
 package cli
 
 import (
-	"net/http"
+	"context"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -16,18 +17,18 @@ func (a *app) regionCommand() *cobra.Command {
 func (a *app) regionList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List regions", Example: "  fleetctl region list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListRegions(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("regions")}, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r apiv1.RegionStatus) []any {
+			return printTable(s, items, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r apiv1.RegionStatus) []any {
 				if r.Withdrawn == nil {
 					return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, "in dns", "", ""}
 				}
 				return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, regionState(r.Region), a.age(r.Withdrawn.At), r.Withdrawn.Reason}
 			})
-		},
+		}),
 	}
 }
 
@@ -44,25 +45,26 @@ func regionState(r fleet.Region) string {
 func (a *app) regionShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show REGION", Short: "Show a region", Example: "  fleetctl region show eu", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.GetRegion(cmd.Context(), fleet.RegionName(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("regions", args[0]), func(r apiv1.RegionStatus) error {
-				t := newTable(a.Out)
-				t.row("region", r.Name)
-				t.row("state", regionState(r.Region))
-				if r.Withdrawn != nil {
-					t.row("since", a.age(r.Withdrawn.At))
-					t.row("reason", r.Withdrawn.Reason)
-				}
-				t.row("nodes", r.Nodes)
-				t.row("healthy", r.Healthy)
-				t.row("in dns", r.InDNS)
-				return t.flush()
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("region", r.Name)
+			t.row("state", regionState(r.Region))
+			if r.Withdrawn != nil {
+				t.row("since", a.age(r.Withdrawn.At))
+				t.row("reason", r.Withdrawn.Reason)
+			}
+			t.row("nodes", r.Nodes)
+			t.row("healthy", r.Healthy)
+			t.row("in dns", r.InDNS)
+			return t.flush()
+		}),
 	}
 }
 
@@ -83,7 +85,15 @@ func (a *app) regionWithdraw() *cobra.Command {
 				return err
 			}
 		}
-		return a.changeRegion(cmd, args[0], "withdraw", apiv1.RegionWithdraw{Force: *force}, "region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s")
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		r, err := s.WithdrawRegion(cmd.Context(), fleet.RegionName(args[0]), apiv1.RegionWithdraw{Force: *force}, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s", r.Name)
 	}
 	return cmd
 }
@@ -93,20 +103,19 @@ func (a *app) regionRestore() *cobra.Command {
 		Use: "restore REGION", Short: "Restore a region's nodes to DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		Long:    "Restore a region's nodes to DNS. Each node returns after it has been healthy for dns.bake.",
 		Example: "  fleetctl region restore eu --reason 'power is back'",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeRegion(cmd, args[0], "restore", nil, "region %s restored; its healthy nodes return to DNS after their bake")
-		},
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.RestoreRegion(cmd.Context(), fleet.RegionName(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("region %s restored; its healthy nodes return to DNS after their bake", r.Name)
+		}),
 	}
 }
 
-func (a *app) changeRegion(cmd *cobra.Command, name, verb string, body any, done string) error {
-	s, err := a.session()
-	if err != nil {
-		return err
-	}
-	raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("regions", name, verb), nil, body)
-	if err != nil {
-		return err
-	}
-	return printResponse(a, raw, func(r fleet.Region) error { return a.printLine(done, r.Name) })
+// completeEdgeRegions completes node regions.
+func (a *app) completeEdgeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RegionStatus, error) {
+		return s.ListRegions(ctx, limit)
+	}, func(v apiv1.RegionStatus) string { return string(v.Name) })
 }

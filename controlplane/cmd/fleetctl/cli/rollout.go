@@ -2,14 +2,12 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -52,28 +50,20 @@ func (a *app) rolloutPlan() *cobra.Command {
 	}
 	a.rolloutRequestFlags(cmd, &q)
 	code := cmd.Flags().Bool("exit-code", false, "exit 10 if any node would be updated")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		q.Release = args[0]
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("rollouts", "plan"), nil, q)
+		p, err := s.PlanRollout(cmd.Context(), q, s.record)
 		if err != nil {
 			return err
 		}
-		var p apiv1.RolloutPlan
-		if err := decode(raw, &p); err != nil {
-			return err
-		}
-		if err := printResponse(a, raw, a.showPlan); err != nil {
+		if err := printResult(s, p, a.showPlan); err != nil {
 			return err
 		}
 		if *code && len(p.NodeUpdates) > 0 {
 			return exitCode(exitChangesPlanned)
 		}
 		return nil
-	}
+	})
 	return cmd
 }
 
@@ -118,27 +108,21 @@ func (a *app) rolloutStart() *cobra.Command {
 			return err
 		}
 		in.Release = args[0]
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("rollouts"), nil, in)
+		r, err := s.StartRollout(cmd.Context(), in, s.record)
 		if err != nil {
 			return err
 		}
-		return a.showStarted(cmd.Context(), s, raw, f)
+		return a.showStarted(cmd.Context(), s, r, f)
 	}
 	return cmd
 }
 
 // showStarted prints a new rollout, or follows it to completion if f is enabled.
-func (a *app) showStarted(ctx context.Context, s *session, raw []byte, f followOptions) error {
-	var r fleet.NodeRollout
-	if err := decode(raw, &r); err != nil {
-		return err
-	}
+func (a *app) showStarted(ctx context.Context, s *session, r fleet.NodeRollout, f followOptions) error {
 	if f.enabled(a) {
 		return a.followRollout(ctx, s, string(r.ID))
 	}
-	return printResponse(a, raw, func(r fleet.NodeRollout) error {
-		return a.printLine("rollout %s of %s started; see: fleetctl rollout status %[1]s", r.ID, r.To)
-	})
+	return s.report("rollout %s of %s started; see: fleetctl rollout status %[1]s", r.ID, r.To)
 }
 
 // rolloutAction returns a command that applies an operator action to a rollout.
@@ -170,31 +154,25 @@ func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollo
 }
 
 func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in apiv1.RolloutAction, detail string, wait bool) error {
-	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "actions"), nil, in)
+	r, err := s.ControlRollout(ctx, id, in, s.record)
 	if err != nil {
 		return err
 	}
 	if wait {
-		var r fleet.NodeRollout // retrying a kill switch rollout creates a new rollout
-		if err := json.Unmarshal(raw, &r); err != nil {
-			return fmt.Errorf("decode response: %w", err)
-		}
-		return a.followRollout(ctx, s, string(r.ID))
+		return a.followRollout(ctx, s, string(r.ID)) // retrying a kill switch rollout creates a new rollout
 	}
-	return printResponse(a, raw, func(r fleet.NodeRollout) error {
-		status := "is " + r.Stage()
-		if r.State == fleet.NodeRolloutActive {
-			status = "is active"
-		}
-		// a rollback without an ID would select the last release rollout
-		if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled {
-			detail = "no more nodes are updated; to revert, run: fleetctl killswitch off, or on"
-		}
-		if detail != "" {
-			detail = ": " + detail
-		}
-		return a.printLine("rollout %s %s%s", r.ID, status, detail)
-	})
+	status := "is " + r.Stage()
+	if r.State == fleet.NodeRolloutActive {
+		status = "is active"
+	}
+	// a rollback without an ID would select the last release rollout
+	if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled {
+		detail = "no more nodes are updated; to revert, run: fleetctl killswitch off, or on"
+	}
+	if detail != "" {
+		detail = ": " + detail
+	}
+	return s.report("rollout %s %s%s", r.ID, status, detail)
 }
 
 func (a *app) rolloutThrottle() *cobra.Command {
@@ -276,15 +254,11 @@ func (a *app) rolloutStatus() *cobra.Command {
 
 // showRollout prints a rollout and returns the exit code for its state.
 func (a *app) showRollout(ctx context.Context, s *session, id string, show func(apiv1.Rollout) error) error {
-	raw, err := s.Raw(ctx, http.MethodGet, apiPath("rollouts", id), nil, nil)
+	r, err := s.GetRollout(ctx, id, s.record)
 	if err != nil {
 		return err
 	}
-	var r apiv1.Rollout
-	if err := decode(raw, &r); err != nil {
-		return err
-	}
-	if err := printResponse(a, raw, show); err != nil {
+	if err := printResult(s, r, show); err != nil {
 		return err
 	}
 	if isRolloutFailure(r.State) {
@@ -316,17 +290,16 @@ func (a *app) rolloutWait() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var raw []byte
 		var r apiv1.Rollout
 		err = a.wait(cmd.Context(), *timeout, "rollout "+id+" is not "+*state, func(ctx context.Context) (bool, string, error) {
-			r = apiv1.Rollout{}
-			err := s.read(ctx, apiPath("rollouts", id), nil, &raw, &r)
+			var err error
+			r, err = s.GetRollout(ctx, id, s.record)
 			return err == nil && (string(r.State) == *state || r.State.IsTerminal()), a.headline(r), err
 		})
 		if err != nil {
 			return err
 		}
-		if err := printResponse(a, raw, func(r apiv1.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
+		if err := s.report("%s", a.headline(r)); err != nil {
 			return err
 		}
 		switch {
@@ -338,4 +311,17 @@ func (a *app) rolloutWait() *cobra.Command {
 		return exitCode(fleet.ExitFailure)
 	}
 	return cmd
+}
+
+// completeRulesets completes managed rules release versions.
+func (a *app) completeRulesets(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ManagedRelease, error) {
+		return s.ListManagedReleases(ctx, limit)
+	}, func(v apiv1.ManagedRelease) string { return v.Version })
+}
+
+func (a *app) completeRollouts(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.NodeRollout, error) {
+		return s.ListRollouts(ctx, limit)
+	}, func(v fleet.NodeRollout) string { return string(v.ID) })
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -222,16 +220,11 @@ var errRolloutEnded = errors.New("ended")
 // line per change. An interrupt stops only the watch.
 func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 	var last apiv1.Rollout
-	o := client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
-	err := client.Watch(ctx, s.Client, apiPath("rollouts", id), nil, o, func(raw json.RawMessage) error {
-		var r apiv1.Rollout
-		if err := decode(raw, &r); err != nil {
-			return err
-		}
+	err := s.WatchRollout(ctx, id, a.watchOptions(), func(r apiv1.Rollout) error {
 		var text string
 		switch {
 		case a.isJSON():
-			text = string(raw) + "\n"
+			text = string(s.recordedLine())
 		case isTerminal(a.Out):
 			text = "\x1b[H\x1b[2J" + a.renderRollout(r)
 		default:
@@ -246,7 +239,7 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 			return errRolloutEnded
 		}
 		return nil
-	})
+	}, s.record)
 	switch {
 	case errors.Is(err, errRolloutEnded) && isRolloutFailure(last.State):
 		return exitCode(fleet.ExitRolledBack)
@@ -278,20 +271,6 @@ func (a *app) renderChanges(before, r apiv1.Rollout) string {
 	return b.String()
 }
 
-func decode(raw []byte, v any) error {
-	if err := json.Unmarshal(raw, v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-	}
-	return nil
-}
-
-// rollouts returns the rollouts visible to the caller, newest first.
-func (s *session) rollouts(ctx context.Context) (all apiv1.Page[fleet.NodeRollout], err error) {
-	var raw []byte
-	err = s.read(ctx, apiPath("rollouts"), nil, &raw, &all)
-	return all, err
-}
-
 // resolveRollout returns the rollout ID in args, or else that of the current or most recent rollout. Kill switch
 // rollouts start automatically, so they are never selected by default.
 func (a *app) resolveRollout(ctx context.Context, args []string) (*session, string, error) {
@@ -299,26 +278,26 @@ func (a *app) resolveRollout(ctx context.Context, args []string) (*session, stri
 	if err != nil || len(args) > 0 {
 		return s, optionalArg(args), err
 	}
-	all, err := s.rollouts(ctx)
+	all, err := s.ListRollouts(ctx)
 	if err != nil {
 		return s, "", err
 	}
-	all.Items = slices.DeleteFunc(all.Items, func(r fleet.NodeRollout) bool { return r.To.Kind == fleet.ReleaseKillSwitch })
+	all = slices.DeleteFunc(all, func(r fleet.NodeRollout) bool { return r.To.Kind == fleet.ReleaseKillSwitch })
 	var open []fleet.RolloutID
-	for _, r := range all.Items {
+	for _, r := range all {
 		if !r.State.IsTerminal() {
 			open = append(open, r.ID)
 		}
 	}
 	switch {
-	case len(all.Items) == 0:
+	case len(all) == 0:
 		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "no release rollouts found: start with 'fleetctl rollout plan'")
 	case len(open) > 1:
 		return s, "", fleet.Invalid("rollout", "%d rollouts are in progress: specify one of %s", len(open), joinComma(open))
 	case len(open) == 1:
 		return s, string(open[0]), nil
 	}
-	return s, string(all.Items[0].ID), nil
+	return s, string(all[0].ID), nil
 }
 
 func optionalArg(args []string) string {
@@ -331,15 +310,15 @@ func optionalArg(args []string) string {
 func (a *app) rolloutHistory() *cobra.Command {
 	return &cobra.Command{
 		Use: "history", Short: "List rollouts, newest first", Example: "  fleetctl rollout history", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListRollouts(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("rollouts")}, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
+			return printTable(s, items, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
 				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.CreatedBy, r.Reason, r.Cause}
 			})
-		},
+		}),
 	}
 }
 
@@ -351,13 +330,18 @@ func (a *app) rolloutNodes() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r apiv1.Rollout) error {
-				t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
-				for _, n := range r.NodeUpdates {
-					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, nodeUpdateText(n), a.age(n.Since), n.Reason)
-				}
-				return t.flush()
-			})
+			r, err := s.GetRollout(cmd.Context(), id, s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
+			for _, n := range r.NodeUpdates {
+				t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, nodeUpdateText(n), a.age(n.Since), n.Reason)
+			}
+			return t.flush()
 		},
 	}
 }
@@ -370,13 +354,18 @@ func (a *app) rolloutEvents() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r apiv1.Rollout) error {
-				t := newTable(a.Out, "TIME", "NODE", "STATE", "CAUSE", "DETAIL")
-				for _, e := range r.Events {
-					t.row(e.At.Format(time.RFC3339), e.Node, e.State, e.Cause, e.Detail)
-				}
-				return t.flush()
-			})
+			r, err := s.GetRollout(cmd.Context(), id, s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out, "TIME", "NODE", "STATE", "CAUSE", "DETAIL")
+			for _, e := range r.Events {
+				t.row(e.At.Format(time.RFC3339), e.Node, e.State, e.Cause, e.Detail)
+			}
+			return t.flush()
 		},
 	}
 }
@@ -388,20 +377,20 @@ func (a *app) rolloutPolicy() *cobra.Command {
 		Example: "  fleetctl rollout policy eu > policy.json\n  fleetctl rollout policy eu --file policy.json",
 	}
 	file := cmd.Flags().String("file", "", "JSON file with the new policy")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		path := apiPath("groups", args[0], "updates")
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		if *file == "" {
-			return get(cmd.Context(), a, s, path, func(u fleet.GroupUpdates) error {
-				b, err := json.MarshalIndent(u.Policy, "", "  ")
-				if err != nil {
-					return err
-				}
-				return a.printLine("%s", b)
-			})
+			u, err := s.GetRolloutPolicy(cmd.Context(), fleet.GroupName(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			b, err := json.MarshalIndent(u.Policy, "", "  ")
+			if err != nil {
+				return err
+			}
+			return a.printLine("%s", b)
 		}
 		b, err := a.readFile("file", *file)
 		if err != nil {
@@ -414,9 +403,11 @@ func (a *app) rolloutPolicy() *cobra.Command {
 		if err := p.Validate(); err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, p, func(u fleet.GroupUpdates) error {
-			return a.printLine("rollout policy of group %s updated (%d waves); rollouts in progress are unaffected", u.Group, len(u.Policy.Waves))
-		})
-	}
+		u, err := s.SetRolloutPolicy(cmd.Context(), fleet.GroupName(args[0]), p, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("rollout policy of group %s updated (%d waves); rollouts in progress are unaffected", u.Group, len(u.Policy.Waves))
+	})
 	return cmd
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
@@ -67,7 +68,7 @@ func (a *app) ruleAdd() *cobra.Command {
 }
 
 func (a *app) ruleList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs()}
+	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs(), Annotations: allowStale()}
 	kind := cmd.Flags().String("kind", "", "filter by rule kind")
 	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.listRules(cmd, fleet.RuleKind(*kind)) }
@@ -97,48 +98,51 @@ func conditionsText(cs []fleet.RuleCondition) string {
 
 func (a *app) ruleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef", Args: exactArgs("RULE"), Annotations: allowStale(), ValidArgsFunction: firstArg(a.completeRules),
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.GetRule(cmd.Context(), s.tenant, fleet.RuleID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("rules", args[0]), func(r apiv1.RuleView) error {
-				t := newTable(a.Out)
-				t.row("rule", r.ID)
-				t.row("kind", r.Spec.Kind)
-				t.row("definition", ruleText(r.Spec))
-				t.row("point", pointText(r.Spec.Point))
-				t.row("conditions", conditionsText(r.Spec.Conditions))
-				t.row("expires", ruleExpiryText(r))
-				t.row("comment", r.Spec.Comment)
-				t.row("created", a.age(r.CreatedAt))
-				if r.Change != nil {
-					t.row("change", r.Change)
-				}
-				return t.flush()
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("rule", r.ID)
+			t.row("kind", r.Spec.Kind)
+			t.row("definition", ruleText(r.Spec))
+			t.row("point", pointText(r.Spec.Point))
+			t.row("conditions", conditionsText(r.Spec.Conditions))
+			t.row("expires", ruleExpiryText(r))
+			t.row("comment", r.Spec.Comment)
+			t.row("created", a.age(r.CreatedAt))
+			if r.Change != nil {
+				t.row("change", r.Change)
+			}
+			return t.flush()
+		}),
 	}
 }
 
 // deleteRule returns the delete subcommand for the command group name.
 func (a *app) deleteRule(name, noun string) *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
-			path := s.path("rules", args[0])
-			before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
-			if err != nil {
-				return err
-			}
-			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "rule "+args[0]+" deleted")
-		},
+		Use: "delete RULE", Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			return s.deleteRule(cmd.Context(), "rule", fleet.RuleID(args[0]))
+		}),
 	}
+}
+
+// deleteRule deletes a rule at its current revision and reports it under the given noun.
+func (s *session) deleteRule(ctx context.Context, noun string, id fleet.RuleID) error {
+	get := func(o client.Option) (apiv1.RuleView, error) { return s.GetRule(ctx, s.tenant, id, o) }
+	return modify(get, func(current apiv1.RuleView) error {
+		if err := s.DeleteRule(ctx, s.tenant, id, client.IfMatch(current), s.record); err != nil {
+			return err
+		}
+		return s.report("%s %s deleted", noun, id)
+	})
 }
 
 func (a *app) ruleTest() *cobra.Command {
@@ -181,9 +185,17 @@ func (a *app) ruleTest() *cobra.Command {
 			return err
 		}
 		if in.Spec != nil && isFalsePositiveFix(*in.Spec) {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: *in.Spec}, a.showRuleImpact)
+			res, err := s.EstimateRuleImpact(cmd.Context(), s.tenant, apiv1.RuleImpact{Spec: *in.Spec}, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showRuleImpact)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "test"), in, a.showMatches)
+		res, err := s.TestRules(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showMatches)
 	}
 	return cmd
 }
@@ -200,12 +212,12 @@ func parseHeaders(cmd *cobra.Command, texts []string) (map[string][]string, erro
 	return h, nil
 }
 
-func (a *app) showMatches(p apiv1.Page[apiv1.RuleMatch]) error {
-	if len(p.Items) == 0 {
+func (a *app) showMatches(matches []apiv1.RuleMatch) error {
+	if len(matches) == 0 {
 		return a.printLine("no rule matches")
 	}
 	t := newTable(a.Out, "RULE", "TYPE", "POINT", "PARAMETER")
-	for _, m := range p.Items {
+	for _, m := range matches {
 		t.row(m.Rule, m.AttackType, pointText(m.Point), m.Parameter)
 	}
 	return t.flush()
@@ -398,7 +410,11 @@ func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) e
 	if !isFalsePositiveFix(spec) || a.isJSON() {
 		return nil
 	}
-	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), apiv1.RuleImpact{Spec: spec}, a.showRuleImpact)
+	res, err := s.EstimateRuleImpact(ctx, s.tenant, apiv1.RuleImpact{Spec: spec}, s.record)
+	if err != nil {
+		return err
+	}
+	return printResult(s, res, a.showRuleImpact)
 }
 
 func (a *app) showRuleImpact(t apiv1.RuleImpactResult) error {
@@ -456,4 +472,10 @@ func failText(p fleet.FailPolicy) string {
 		}
 	}
 	return strings.Join(changed, ", ")
+}
+
+func (a *app) completeRules(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RuleView, error) {
+		return s.ListRules(ctx, s.tenant, client.RuleFilter{}, limit)
+	}, func(v apiv1.RuleView) string { return string(v.ID) })
 }

@@ -1,8 +1,8 @@
 package cli
 
 import (
+	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -78,7 +78,14 @@ func (a *app) ruleExplain() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "explain"), in, func(e apiv1.RuleExplanation) error { return a.showExplanation(e, *all) })
+		e, err := s.ExplainRequest(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		return a.showExplanation(e, *all)
 	}
 	return cmd
 }
@@ -231,18 +238,20 @@ func (a *app) ruleSuggest() *cobra.Command {
 	}
 	accept := cmd.Flags().String("accept", "", "add the suggested rule with this ID")
 	completeFlag(cmd, "accept", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		s, err := a.tenantSession(cmd)
-		return complete(cmd, s, err, func() listing { return listing{path: s.path("rules", "suggestions")} }, "id")
+		return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, _ client.Option) ([]advice.Suggestion, error) {
+			all, err := s.SuggestRules(ctx, s.tenant)
+			return all.Items, err
+		}, func(v advice.Suggestion) string { return string(v.ID) })
 	})
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 		if *accept == "" {
-			return get(cmd.Context(), a, s, s.path("rules", "suggestions"), a.showSuggestions)
+			res, err := s.SuggestRules(cmd.Context(), s.tenant, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showSuggestions)
 		}
-		all, err := client.Get[apiv1.RuleSuggestions](cmd.Context(), s.Client, s.path("rules", "suggestions"), nil)
+		all, err := s.SuggestRules(cmd.Context(), s.tenant)
 		if err != nil {
 			return err
 		}
@@ -250,10 +259,12 @@ func (a *app) ruleSuggest() *cobra.Command {
 		if i < 0 {
 			return fleet.NewError(fleet.ErrNotFound, "accept", "%s is no longer suggested: it was already accepted or its evidence changed; see 'fleetctl rule suggest'", *accept)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, func(r fleet.Rule) error {
-			return a.printLine("rule %s added; follow the deployment with 'fleetctl ruleset status --wait', or undo with 'fleetctl rule delete %s'", r.ID, r.ID)
-		})
-	}
+		r, err := s.CreateRule(cmd.Context(), s.tenant, apiv1.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("rule %s added; follow the deployment with 'fleetctl ruleset status --wait', or undo with 'fleetctl rule delete %s'", r.ID, r.ID)
+	})
 	return cmd
 }
 

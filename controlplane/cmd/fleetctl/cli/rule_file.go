@@ -1,12 +1,9 @@
 package cli
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/http"
 	"regexp"
 	"strconv"
-	"strings"
 
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
@@ -56,17 +53,16 @@ func (a *app) ruleUpdate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		path := s.path("rules", args[0])
-		var before []byte
-		var read apiv1.RuleView
-		if err := s.read(cmd.Context(), path, nil, &before, &read); err != nil {
-			return err
-		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPut, path, nil, apiv1.RuleUpdate{Spec: *spec}, client.IfMatch(read))
-		if err != nil {
-			return s.explainConflict(cmd.Context(), path, before, err)
-		}
-		return printResponse(a, raw, func(r fleet.Rule) error {
+		id := fleet.RuleID(args[0])
+		get := func(o client.Option) (apiv1.RuleView, error) { return s.GetRule(cmd.Context(), s.tenant, id, o) }
+		return modify(get, func(current apiv1.RuleView) error {
+			r, err := s.PutRule(cmd.Context(), s.tenant, id, apiv1.RuleUpdate{Spec: *spec}, client.IfMatch(current), s.record)
+			if err != nil {
+				return err
+			}
+			if a.isJSON() {
+				return s.printRecorded()
+			}
 			if err := a.printLine("rule %s updated; follow the deployment with 'fleetctl ruleset status --wait'", r.ID); err != nil {
 				return err
 			}
@@ -80,32 +76,20 @@ func (a *app) ruleExport() *cobra.Command {
 	return &cobra.Command{
 		Use: "export", Short: "Export the tenant's rules as YAML", Args: exactArgs(), Example: "  fleetctl rule export > rules.yaml",
 		Long: "Print the tenant's rules as YAML for 'fleetctl rule import'. With -o json, print the API objects.",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
-			file := rulesFile{Rules: []apiv1.RuleEntry{}}
-			var items [][]byte
-			err = listing{path: s.path("rules"), cursor: "cursor"}.each(cmd.Context(), s, func(page []json.RawMessage) error {
-				for _, item := range page {
-					var r fleet.Rule
-					if err := json.Unmarshal(item, &r); err != nil {
-						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-					}
-					file.Rules = append(file.Rules, apiv1.RuleEntry{ID: r.ID, RuleSpec: r.Spec})
-					items = append(items, item)
-				}
-				return nil
-			})
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			all, err := s.ListRules(cmd.Context(), s.tenant, client.RuleFilter{}, s.recordItems)
 			if err != nil {
 				return err
 			}
 			if a.isJSON() {
-				return a.printJSON(jsonList(items))
+				return a.printJSON([]byte(jsonArray(s.items)))
+			}
+			file := rulesFile{Rules: []apiv1.RuleEntry{}}
+			for _, r := range all {
+				file.Rules = append(file.Rules, apiv1.RuleEntry{ID: r.ID, RuleSpec: r.Spec})
 			}
 			return a.writeRules(file)
-		},
+		}),
 	}
 }
 
@@ -129,17 +113,9 @@ func marshalString(s string) ([]byte, error) {
 	return []byte(strconv.Quote(s)), nil
 }
 
-func jsonList(items [][]byte) []byte {
-	parts := make([]string, len(items))
-	for i, item := range items {
-		parts[i] = string(item)
-	}
-	return []byte("[" + strings.Join(parts, ",") + "]")
-}
-
 func (a *app) ruleImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import -f FILE", Short: "Import rules from a file atomically",
+		Use: "import -f FILE", Short: "Import rules from a file atomically", ValidArgsFunction: completeFiles,
 		Long: "Atomically import a file in the format of 'fleetctl rule export'. Rules with an existing ID are updated\n" +
 			"and the others are added. Missing IDs are generated. --prune deletes rules that are not in the file.\n\n" +
 			"An ID belongs to one tenant, so remove the IDs to copy rules to another tenant.",
@@ -177,7 +153,11 @@ func (a *app) ruleImport() *cobra.Command {
 			}
 		}
 		in := apiv1.RuleImport{Rules: f.Rules, Prune: *prune, DryRun: *dry}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, a.showImported)
+		res, err := s.ImportRules(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showImported)
 	}
 	return cmd
 }
@@ -219,26 +199,21 @@ func (a *app) modeTenant() *cobra.Command {
 				return err
 			}
 			entry := apiv1.RuleEntry{RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: m, Comment: "tenant default mode"}}
-			err = listing{path: s.path("rules"), cursor: "cursor"}.each(cmd.Context(), s, func(page []json.RawMessage) error {
-				for _, item := range page {
-					var r apiv1.RuleView
-					if err := json.Unmarshal(item, &r); err != nil {
-						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-					}
-					// If there are several, the lowest ID takes effect. Rules are listed in ID order.
-					if r.Spec.Kind == fleet.RuleMode && len(r.Spec.Conditions) == 0 && !r.Expired && entry.ID == "" {
-						entry.ID, entry.Comment = r.ID, r.Spec.Comment
-					}
-				}
-				return nil
-			})
+			all, err := s.ListRules(cmd.Context(), s.tenant, client.RuleFilter{})
 			if err != nil {
 				return err
 			}
+			for _, r := range all {
+				// If there are several, the lowest ID takes effect. Rules are listed in ID order.
+				if r.Spec.Kind == fleet.RuleMode && len(r.Spec.Conditions) == 0 && !r.Expired && entry.ID == "" {
+					entry.ID, entry.Comment = r.ID, r.Spec.Comment
+				}
+			}
 			in := apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry}}
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(apiv1.RuleImportResult) error {
-				return a.printLine("tenant default mode set to %s; it applies to hosts in mode inherit", m)
-			})
+			if _, err := s.ImportRules(cmd.Context(), s.tenant, in, s.record); err != nil {
+				return err
+			}
+			return s.report("tenant default mode set to %s; it applies to hosts in mode inherit", m)
 		},
 	}
 }

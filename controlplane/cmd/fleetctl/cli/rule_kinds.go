@@ -1,13 +1,12 @@
 package cli
 
 import (
-	"net/http"
-	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
@@ -62,12 +61,17 @@ func (a *app) addRule(cmd *cobra.Command, noun, id string, spec fleet.RuleSpec) 
 	if err != nil {
 		return err
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), apiv1.RuleCreate{ID: fleet.RuleID(id), Spec: spec}, func(r fleet.Rule) error {
-		if err := a.printLine("%s %s added; follow the deployment with 'fleetctl ruleset status --wait'", noun, r.ID); err != nil {
-			return err
-		}
-		return a.showImpact(cmd.Context(), s, spec)
-	})
+	r, err := s.CreateRule(cmd.Context(), s.tenant, apiv1.RuleCreate{ID: fleet.RuleID(id), Spec: spec}, s.record)
+	if err != nil {
+		return err
+	}
+	if a.isJSON() {
+		return s.printRecorded()
+	}
+	if err := a.printLine("%s %s added; follow the deployment with 'fleetctl ruleset status --wait'", noun, r.ID); err != nil {
+		return err
+	}
+	return a.showImpact(cmd.Context(), s, spec)
 }
 
 // kindList returns the list subcommand for one kind of rule.
@@ -84,12 +88,12 @@ func (a *app) listRules(cmd *cobra.Command, kind fleet.RuleKind) error {
 	if err != nil {
 		return err
 	}
-	l := listing{path: s.path("rules"), cursor: "cursor"}
-	if kind != "" {
-		l.query = url.Values{"kind": {string(kind)}}
-	}
 	header := []string{"RULE", "KIND", "DEFINITION", "POINT", "CONDITIONS", "EXPIRES", "COMMENT", "AGE"}
-	return printList(cmd.Context(), a, s, l, header, func(r apiv1.RuleView) []any {
+	items, err := s.ListRules(cmd.Context(), s.tenant, client.RuleFilter{Kind: kind}, s.recordItems)
+	if err != nil {
+		return err
+	}
+	return printTable(s, items, header, func(r apiv1.RuleView) []any {
 		return []any{r.ID, r.Spec.Kind, ruleText(r.Spec), pointText(r.Spec.Point), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment, a.age(r.CreatedAt)}
 	})
 }
@@ -137,7 +141,7 @@ func (a *app) detectorCommand() *cobra.Command {
 
 func (a *app) detectorAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add PATTERN", Short: "Add a custom detector", Args: exactArgs("PATTERN"), ValidArgsFunction: completeWords[string](),
+		Use: "add PATTERN", Short: "Add a custom detector", Args: exactArgs("PATTERN"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long:    detectorLong + "\n\nStart with --experimental, which reports without blocking. Test it with 'fleetctl rule test --url URL'.",
 		Example: "  fleetctl detector add '(?i)union\\s+select' --type sqli --experimental\n  fleetctl detector add 'cmd=[a-z]+;' --type rce --host shop.example.com --path /admin/**",
 	}

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"os"
 	"reflect"
 	"strconv"
@@ -44,18 +43,14 @@ func (a *app) rulesetStatus() *cobra.Command {
 	waitFlag := cmd.Flags().Bool("wait", false, "wait until every node runs the change")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "maximum time to wait")
 	completeFlag(cmd, "kind", completeWords(fleet.TenantKinds...))
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
-		var raw []byte
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 		var r apiv1.RulesetStatus
 		poll := func(ctx context.Context) (bool, string, error) {
-			r = apiv1.RulesetStatus{} // do not carry over fields that this response omits
-			err := s.read(ctx, s.path("ruleset", "status"), url.Values{"kind": {*kind}}, &raw, &r)
+			var err error
+			r, err = s.GetRulesetStatus(ctx, s.tenant, client.RulesetStatusOptions{Kind: fleet.ManifestKind(*kind)}, s.record)
 			return err == nil && (isLive(r) || isBlocked(r)), receiptText(r), err
 		}
+		var err error
 		if *waitFlag {
 			err = a.wait(cmd.Context(), *timeout, "not live on every node", poll)
 		} else {
@@ -64,7 +59,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := printResponse(a, raw, a.showReceipt); err != nil {
+		if err := printResult(s, r, a.showReceipt); err != nil {
 			return err
 		}
 		if isBlocked(r) {
@@ -74,7 +69,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 			return exitCode(fleet.ExitFailure)
 		}
 		return nil
-	}
+	})
 	return cmd
 }
 
@@ -114,16 +109,16 @@ func (a *app) rulesetHistory() *cobra.Command {
 		Use: "history", Short: "List versions of the tenant's rules, newest first", Args: exactArgs(), Example: "  fleetctl ruleset history",
 		Long: "List changes to the tenant's rules, newest first. A version identifies the rules after that change and\n" +
 			"is accepted by 'ruleset diff', 'snapshot' and 'restore'.",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
+			items, err := s.ListRulesetVersions(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
-			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v apiv1.RulesetVersion) []any {
+			return printTable(s, items, header, func(v apiv1.RulesetVersion) []any {
 				return []any{v.Version, a.age(v.Time), v.Actor, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
 			})
-		},
+		}),
 	}
 }
 
@@ -139,50 +134,42 @@ func summarizeRuleIDs(ids []fleet.RuleID) string {
 	return strings.Join(names, ", ")
 }
 
-// rulesAt returns the tenant's rules at a version.
-func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap apiv1.RulesetSnapshot, err error) {
-	if _, err := strconv.ParseUint(version, 10, 64); err != nil {
-		return nil, snap, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'", version)
+// rulesAt returns the tenant's rules at a version and records the response.
+func (s *session) rulesAt(ctx context.Context, version string) (apiv1.RulesetSnapshot, error) {
+	n, err := strconv.ParseUint(version, 10, 64)
+	if err != nil {
+		return apiv1.RulesetSnapshot{}, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'", version)
 	}
-	err = s.read(ctx, s.path("ruleset", "versions", version), nil, &raw, &snap)
-	return raw, snap, err
+	return s.GetRulesetVersion(ctx, s.tenant, n, s.record)
 }
 
 func (a *app) rulesetSnapshot() *cobra.Command {
 	return &cobra.Command{
-		Use: "snapshot VERSION", Short: "Print the tenant's rules at a version", Args: exactArgs("VERSION"), Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
+		Use: "snapshot VERSION", Short: "Print the tenant's rules at a version", Args: exactArgs("VERSION"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
 		Long: "Print the tenant's rules at a version as YAML for 'fleetctl rule import'. Use 'fleetctl rule export'\nfor the current rules.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
-			if err != nil {
-				return err
-			}
-			raw, snap, err := s.rulesAt(cmd.Context(), args[0])
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			snap, err := s.rulesAt(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
 			if a.isJSON() {
-				return a.printJSON(raw)
+				return s.printRecorded()
 			}
 			return a.writeRules(rulesFile{Rules: snap.Rules})
-		},
+		}),
 	}
 }
 
 func (a *app) rulesetDiff() *cobra.Command {
 	return &cobra.Command{
-		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exactArgs("VERSION", "VERSION"), Example: "  fleetctl ruleset diff 1042 1077",
+		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exactArgs("VERSION", "VERSION"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl ruleset diff 1042 1077",
 		Long: "Show the rules that differ between two versions. Lines from the first start with - and lines from the\nsecond with +.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			before, err := s.rulesAt(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			_, before, err := s.rulesAt(cmd.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			_, after, err := s.rulesAt(cmd.Context(), args[1])
+			after, err := s.rulesAt(cmd.Context(), args[1])
 			if err != nil {
 				return err
 			}
@@ -197,7 +184,7 @@ func (a *app) rulesetDiff() *cobra.Command {
 				return err
 			}
 			return a.printRuleDiff("+", added)
-		},
+		}),
 	}
 }
 
@@ -233,19 +220,15 @@ func (a *app) printRuleDiff(sign string, rules []apiv1.RuleEntry) error {
 
 func (a *app) rulesetRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore VERSION", Short: "Restore the tenant's rules to a version", Args: exactArgs("VERSION"),
+		Use: "restore VERSION", Short: "Restore the tenant's rules to a version", Args: exactArgs("VERSION"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Restore the tenant's rules to a version, deleting rules that were added since. The restore creates a\n" +
 			"new version and is deployed through the canary like any other change.",
 		Example: "  fleetctl ruleset restore 1042 --dry-run\n  fleetctl ruleset restore 1042 --yes --reason 'rule r7 blocks the shop'",
 	}
 	dry := cmd.Flags().Bool("dry-run", false, "show the changes without applying them")
 	yes := yesFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
-		_, snap, err := s.rulesAt(cmd.Context(), args[0])
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		snap, err := s.rulesAt(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}
@@ -255,8 +238,12 @@ func (a *app) rulesetRestore() *cobra.Command {
 			}
 		}
 		in := apiv1.RuleImport{Rules: snap.Rules, Prune: true, DryRun: *dry}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, a.showImported)
-	}
+		res, err := s.ImportRules(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return printResult(s, res, a.showImported)
+	})
 	return cmd
 }
 

@@ -3,14 +3,11 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -80,8 +77,49 @@ func (s settings) withDefaults(o settings) settings {
 // session is an API client with the selected tenant.
 type session struct {
 	*client.Client
+	app    *app
 	tenant fleet.TenantID
+	// With -o json, a command prints the API's response unchanged, including fields that this version does not know.
+	// The option record stores a response in body, and recordItems appends the items of a list response to items.
+	record, recordItems client.Option
+	body                []byte
+	items               []json.RawMessage
 }
+
+// runFunc is the body of a command that uses the API.
+type runFunc func(cmd *cobra.Command, s *session, args []string) error
+
+// withSession returns a cobra RunE function that calls run with a session. Commands that validate their input first
+// create the session themselves, so that usage errors are reported without a configured API.
+func (a *app) withSession(run runFunc) func(*cobra.Command, []string) error {
+	return connectAndRun(a.clusterSession, run)
+}
+
+// withTenant is like withSession for commands that require a tenant.
+func (a *app) withTenant(run runFunc) func(*cobra.Command, []string) error {
+	return connectAndRun(a.tenantSession, run)
+}
+
+// withScope is like withSession for commands that apply to a tenant or to the operators. See scopeSession.
+func (a *app) withScope(run runFunc) func(*cobra.Command, []string) error {
+	return connectAndRun(a.scopeSession, run)
+}
+
+// connectFunc creates the session of a command.
+type connectFunc func(*cobra.Command) (*session, error)
+
+func connectAndRun(connect connectFunc, run runFunc) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		s, err := connect(cmd)
+		if err != nil {
+			return err
+		}
+		return run(cmd, s, args)
+	}
+}
+
+// clusterSession is the connectFunc of commands that need no tenant.
+func (a *app) clusterSession(*cobra.Command) (*session, error) { return a.session() }
 
 func (a *app) session() (*session, error) { return a.sessionWithTimeout(0) }
 
@@ -100,7 +138,15 @@ func (a *app) sessionWithTimeout(timeout time.Duration) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &session{c, tenant}, nil
+	s := &session{Client: c, app: a, tenant: tenant}
+	s.record = client.OnResponse(func(body []byte) { s.body = bytes.Clone(body) })
+	s.recordItems = client.OnResponse(func(body []byte) {
+		var page apiv1.Page[json.RawMessage]
+		if json.Unmarshal(body, &page) == nil { // the client reports a malformed page
+			s.items = append(s.items, page.Items...)
+		}
+	})
+	return s, nil
 }
 
 // clientOptions returns the API client options and the selected tenant, if any.
@@ -142,7 +188,7 @@ func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 		return nil, err
 	}
 	if s.tenant == "" {
-		who, err := client.Get[apiv1.Whoami](cmd.Context(), s.Client, "/v1/whoami", nil)
+		who, err := s.Whoami(cmd.Context())
 		if err != nil {
 			return nil, err
 		}
@@ -153,112 +199,46 @@ func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 	return s, fleet.ValidateID("tenant", s.tenant)
 }
 
-// path returns an API path under the session's tenant.
-func (s *session) path(parts ...string) string {
-	return apiPath(append([]string{"tenants", string(s.tenant)}, parts...)...)
-}
-
-// apiPath joins parts into an API path. Each part is escaped to prevent path traversal.
-func apiPath(parts ...string) string {
-	escaped := make([]string, len(parts))
-	for i, part := range parts {
-		escaped[i] = url.PathEscape(part)
+// scopeSession returns a session for the selected tenant or the token's tenant. For an operator who selected no
+// tenant, the session's tenant is client.OperatorScope.
+func (a *app) scopeSession(cmd *cobra.Command) (*session, error) {
+	s, err := a.session()
+	if err != nil {
+		return nil, err
 	}
-	return "/v1/" + strings.Join(escaped, "/")
+	if s.tenant == "" {
+		who, err := s.Whoami(cmd.Context())
+		if err != nil {
+			return nil, err
+		}
+		if who.Token.Role == fleet.RoleOperator {
+			return s, nil
+		}
+		s.tenant = who.Token.Tenant
+	}
+	return s, fleet.ValidateID("tenant", s.tenant)
 }
 
-// call sends a request and prints the response, as raw JSON with -o json and otherwise through show.
-func call[T any](ctx context.Context, a *app, s *session, method, path string, in any, show func(T) error, opts ...client.Option) error {
-	raw, err := s.Raw(ctx, method, path, nil, in, opts...)
+// modify reads an object with get and passes it to change, which must write with client.IfMatch. If the object was
+// modified in between, the error describes the modification.
+func modify[T any](get func(client.Option) (T, error), change func(current T) error) error {
+	var before, now []byte
+	current, err := get(client.OnResponse(func(body []byte) { before = bytes.Clone(body) }))
 	if err != nil {
 		return err
 	}
-	return printResponse(a, raw, show)
-}
-
-func get[T any](ctx context.Context, a *app, s *session, path string, show func(T) error) error {
-	return call(ctx, a, s, http.MethodGet, path, nil, show)
-}
-
-// deleteObject deletes the object at path and prints the message done.
-func (a *app) deleteObject(ctx context.Context, s *session, path string, query url.Values, done string, opts ...client.Option) error {
-	raw, err := s.Raw(ctx, http.MethodDelete, path, query, nil, opts...)
-	if err != nil {
-		return err
-	}
-	if a.isJSON() {
-		return a.printJSON(raw)
-	}
-	return a.printLine("%s", done)
-}
-
-func printResponse[T any](a *app, raw []byte, show func(T) error) error {
-	if a.isJSON() {
-		return a.printJSON(raw)
-	}
-	var v T
-	if err := json.Unmarshal(raw, &v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-	}
-	return show(v)
-}
-
-// read fetches an object, stores the response body in raw and decodes it into v.
-func (s *session) read(ctx context.Context, path string, query url.Values, raw *[]byte, v any) error {
-	b, err := s.Raw(ctx, http.MethodGet, path, query, nil)
-	if err != nil {
-		return err
-	}
-	*raw = b
-	if err := json.Unmarshal(b, v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-	}
-	return nil
-}
-
-// revisioned is an object that supports optimistic concurrency control.
-type revisioned interface{ AtRevision() uint64 }
-
-// patchObject reads an object, builds a request body with edit and sends it as a PATCH conditional on the revision
-// read.
-func patchObject[T revisioned](ctx context.Context, a *app, s *session, path string, edit func(T) any, show func(T) error, opts ...client.Option) error {
-	var before []byte
-	var read T
-	if err := s.read(ctx, path, nil, &before, &read); err != nil {
-		return err
-	}
-	raw, err := s.Raw(ctx, http.MethodPatch, path, nil, edit(read), append(opts, client.IfMatch(read))...)
-	if err != nil {
-		return s.explainConflict(ctx, path, before, err)
-	}
-	return printResponse(a, raw, show)
-}
-
-// deleteIfUnchanged deletes an object if it still has the revision in the response body before.
-func (a *app) deleteIfUnchanged(ctx context.Context, s *session, path string, query url.Values, before []byte, done string) error {
-	var meta fleet.Meta
-	if err := json.Unmarshal(before, &meta); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
-	}
-	return s.explainConflict(ctx, path, before, a.deleteObject(ctx, s, path, query, done, client.IfMatch(meta)))
-}
-
-// explainConflict adds the concurrent modification to a revision conflict error. It returns other errors unchanged.
-func (s *session) explainConflict(ctx context.Context, path string, before []byte, err error) error {
+	err = change(current)
 	var p *apiv1.Problem
 	if !errors.Is(err, fleet.ErrChanged) || !errors.As(err, &p) {
 		return err
 	}
 	problem := *p
 	problem.Detail = "the object was modified concurrently, so nothing was written"
-	now, getErr := s.Raw(ctx, http.MethodGet, path, nil, nil)
-	switch {
-	case errors.Is(getErr, fleet.ErrNotFound):
+	_, err = get(client.OnResponse(func(body []byte) { now = bytes.Clone(body) }))
+	if errors.Is(err, fleet.ErrNotFound) {
 		problem.Detail += "; it has been deleted"
-	case getErr == nil:
-		if diff := diffSpecs(before, now); len(diff) > 0 {
-			problem.Detail += ": " + strings.Join(diff, ", ")
-		}
+	} else if diff := diffSpecs(before, now); len(diff) > 0 {
+		problem.Detail += ": " + strings.Join(diff, ", ")
 	}
 	problem.Detail += "; review it and rerun the command"
 	return &problem
@@ -304,13 +284,11 @@ func excerpt(v json.RawMessage) string {
 	return string(v)
 }
 
-// staleReads lists the read-only commands that any member may serve from local state. Mutating commands must read from
-// the leader, and per-member commands already use local state.
-var staleReads = []string{
-	"access show", "approval list", "approval show", "audit list", "cluster incarnation list", "drill list", "group list", "group show",
-	"host list", "host show", "incident list", "incident show", "mode get", "node list", "node show", "role list", "role show", "rule list", "rule show",
-	"tenant list", "tenant show", "token list", "user list", "user show", "whoami",
-}
+const annotationStale = "stale"
+
+// allowStale returns the annotations of a read-only command that any member may serve from its local state. Mutating
+// commands must read from the leader, and per-member commands already use local state.
+func allowStale() map[string]string { return map[string]string{annotationStale: "true"} }
 
 // checkStale rejects --stale and --max-age on commands that do not support them.
 func (a *app) checkStale(cmd *cobra.Command) error {
@@ -321,8 +299,7 @@ func (a *app) checkStale(cmd *cobra.Command) error {
 	if a.flags.stale = a.flags.stale || given; !a.flags.stale {
 		return nil
 	}
-	_, name, _ := strings.Cut(cmd.CommandPath(), " ")
-	if !slices.Contains(staleReads, name) {
+	if cmd.Annotations[annotationStale] == "" {
 		return usagef(cmd, "'%s' does not support --stale or --max-age, which apply only to list and show commands", cmd.CommandPath())
 	}
 	return nil

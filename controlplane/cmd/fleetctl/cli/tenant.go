@@ -2,8 +2,8 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -23,7 +23,7 @@ func (a *app) tenantCommand() *cobra.Command {
 
 func (a *app) tenantAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add ID", Short: "Create a tenant", Args: exactArgs("ID"),
+		Use: "add ID", Short: "Create a tenant", Args: exactArgs("ID"), ValidArgsFunction: cobra.NoFileCompletions,
 		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
 	var in apiv1.TenantCreate
@@ -50,9 +50,11 @@ func (a *app) tenantAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants"), in, func(t fleet.Tenant) error {
-			return a.printLine("tenant %s created; to create a token, run: fleetctl token create --tenant %s", t.ID, t.ID)
-		})
+		t, err := s.CreateTenant(cmd.Context(), in, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("tenant %s created; to create a token, run: fleetctl token create --tenant %s", t.ID, t.ID)
 	}
 	return cmd
 }
@@ -71,23 +73,22 @@ func parsePrefixes(flag string, texts []string) ([]netip.Prefix, error) {
 
 func (a *app) tenantList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List tenants", Example: "  fleetctl tenant list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		Use: "list", Short: "List tenants", Example: "  fleetctl tenant list", Args: exactArgs(), Annotations: allowStale(),
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListTenants(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			l := listing{path: apiPath("tenants"), cursor: "cursor"}
-			return printList(cmd.Context(), a, s, l, []string{"TENANT", "NAME", "FORM", "GROUP", "AGE"}, func(t fleet.Tenant) []any {
+			return printTable(s, items, []string{"TENANT", "NAME", "FORM", "GROUP", "AGE"}, func(t fleet.Tenant) []any {
 				return []any{t.ID, t.Spec.Name, t.Spec.Form, t.Spec.Group, a.age(t.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) tenantShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [ID]", Short: "Show a tenant (default: the token's tenant)", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"),
+		Use: "show [ID]", Short: "Show a tenant (default: the token's tenant)", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeTenants),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -97,7 +98,11 @@ func (a *app) tenantShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path(), a.showTenant)
+			res, err := s.GetTenant(cmd.Context(), s.tenant, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showTenant)
 		},
 	}
 }
@@ -169,18 +174,20 @@ func (a *app) tenantUpdate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		path := apiPath("tenants", args[0])
-		edit := func(t fleet.Tenant) any {
+		id := fleet.TenantID(args[0])
+		get := func(o client.Option) (fleet.Tenant, error) { return s.GetTenant(cmd.Context(), id, o) }
+		return modify(get, func(t fleet.Tenant) error {
 			if len(add) > 0 || *clearOrigins {
 				in.AllowedOrigins = mergePrefixes(t.Spec.AllowedOrigins, add, *clearOrigins)
 			}
 			if len(addTargets) > 0 || *clearTargets {
 				in.AllowedTargets = mergePrefixes(t.Spec.AllowedTargets, addTargets, *clearTargets)
 			}
-			return in
-		}
-		return patchObject(cmd.Context(), a, s, path, edit, func(t fleet.Tenant) error {
-			return a.printLine("tenant %s updated", t.ID)
+			t, err := s.UpdateTenant(cmd.Context(), id, in, client.IfMatch(t), s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("tenant %s updated", t.ID)
 		})
 	}
 	return cmd
@@ -206,22 +213,20 @@ func (a *app) tenantDelete() *cobra.Command {
 		Example: "  fleetctl tenant delete acme --yes",
 	}
 	yes := yesFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		path := apiPath("tenants", args[0])
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		id := fleet.TenantID(args[0])
 		// Read before prompting, so that the deletion applies only to the revision that the user confirmed.
-		before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
-		if err != nil {
-			return err
-		}
-		if err := a.confirm(cmd, *yes, "deleting tenant", args[0]); err != nil {
-			return err
-		}
-		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s deleted", args[0]))
-	}
+		get := func(o client.Option) (fleet.Tenant, error) { return s.GetTenant(cmd.Context(), id, o) }
+		return modify(get, func(t fleet.Tenant) error {
+			if err := a.confirm(cmd, *yes, "deleting tenant", args[0]); err != nil {
+				return err
+			}
+			if err := s.DeleteTenant(cmd.Context(), id, client.IfMatch(t), s.record); err != nil {
+				return err
+			}
+			return s.report("tenant %s deleted", id)
+		})
+	})
 	return cmd
 }
 
@@ -229,18 +234,18 @@ func (a *app) tenantChanges() *cobra.Command {
 	return &cobra.Command{
 		Use: "changes", Short: "List tenants with changes that are not fully deployed", Args: exactArgs(), Example: "  fleetctl tenant changes",
 		Long: "List tenants whose changes are queued for the canary, baking on it, stopped by it, or quarantined.",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListChanges(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("changes")}, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
+			return printTable(s, items, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
 				if c.Quarantine != nil {
 					return []any{c.Tenant, "quarantined", "", a.age(c.Quarantine.At), c.Quarantine.Reason}
 				}
 				return []any{c.Tenant, c.State, c.Node, a.age(c.Since), c.Reason}
 			})
-		},
+		}),
 	}
 }
 
@@ -255,7 +260,15 @@ func (a *app) tenantQuarantine() *cobra.Command {
 			if a.flags.reason == "" {
 				return fleet.Invalid("reason", "--reason is required for a quarantine and is shown to the tenant")
 			}
-			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s")
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			c, err := s.QuarantineTenant(cmd.Context(), fleet.TenantID(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s", c.Tenant)
 		},
 	}
 }
@@ -264,18 +277,14 @@ func (a *app) tenantUnquarantine() *cobra.Command {
 	return &cobra.Command{
 		Use: "unquarantine ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeTenant(cmd, args[0], "unquarantine", "quarantine of tenant %s lifted; pending changes go to the canary now")
-		},
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			c, err := s.UnquarantineTenant(cmd.Context(), fleet.TenantID(args[0]), s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("quarantine of tenant %s lifted; pending changes go to the canary now", c.Tenant)
+		}),
 	}
-}
-
-func (a *app) changeTenant(cmd *cobra.Command, id, verb, done string) error {
-	s, err := a.session()
-	if err != nil {
-		return err
-	}
-	return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants", id, verb), nil, func(c fleet.ChangeStatus) error { return a.printLine(done, c.Tenant) })
 }
 
 func (a *app) tenantDataManifest() *cobra.Command {
@@ -295,7 +304,14 @@ func (a *app) tenantDataManifest() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m apiv1.DataManifest) error { return a.showDataManifest(m, *fields) })
+		m, err := s.GetDataManifest(cmd.Context(), s.tenant, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		return a.showDataManifest(m, *fields)
 	}
 	return cmd
 }
@@ -359,9 +375,13 @@ func (a *app) tenantUpdatePolicy() *cobra.Command {
 			return err
 		}
 		if !slices.ContainsFunc([]string{"ring", "window", "hold"}, f.Changed) {
-			return get(cmd.Context(), a, s, s.path(), a.showUpdatePolicy)
+			res, err := s.GetTenant(cmd.Context(), s.tenant, s.record)
+			if err != nil {
+				return err
+			}
+			return printResult(s, res, a.showUpdatePolicy)
 		}
-		t, err := client.Get[fleet.Tenant](cmd.Context(), s.Client, s.path(), nil)
+		t, err := s.GetTenant(cmd.Context(), s.tenant)
 		if err != nil {
 			return err
 		}
@@ -377,11 +397,11 @@ func (a *app) tenantUpdatePolicy() *cobra.Command {
 		} else if f.Changed("hold") {
 			policy.HoldUntil, policy.Pin = time.Time{}, ""
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPut, s.path("update-policy"), nil, policy, client.IfMatch(t))
+		res, err := s.SetUpdatePolicy(cmd.Context(), s.tenant, *policy, client.IfMatch(t), s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, a.showUpdatePolicy)
+		return printResult(s, res, a.showUpdatePolicy)
 	}
 	return cmd
 }
@@ -435,4 +455,10 @@ func parseWindows(texts []string) (windows []fleet.Window, err error) {
 		windows = append(windows, w)
 	}
 	return windows, nil
+}
+
+func (a *app) completeTenants(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Tenant, error) {
+		return s.ListTenants(ctx, limit)
+	}, func(v fleet.Tenant) string { return string(v.ID) })
 }

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"net/http"
+	"context"
 
 	"github.com/spf13/cobra"
 
@@ -35,74 +35,69 @@ func (a *app) tokenCreate() *cobra.Command {
 			}
 			in.TTL = d.String()
 		}
-		vendor := *operator
-		if in.User != "" && !vendor {
-			var err error
-			if vendor, err = a.operatorWithoutTenant(cmd); err != nil {
-				return err
-			}
-		}
-		path, s, err := a.scopePath(cmd, vendor, "tokens")
+		s, err := a.tokenSession(cmd, *operator, in.User != "")
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, in, func(t apiv1.TokenCreated) error {
-			owner := "for an operator"
-			if t.Role == fleet.RoleTenant {
-				owner = "for tenant " + string(t.Tenant)
-			}
-			if t.Owner != "" {
-				owner = "for " + string(t.Owner)
-			}
-			if !t.ExpiresAt.IsZero() {
-				owner += ", expires " + a.age(t.ExpiresAt)
-			}
-			a.notef("created token %s %s; it is shown only once", t.ID, owner)
-			return a.printLine("%s", t.Secret)
-		})
+		t, err := s.CreateToken(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		owner := "for an operator"
+		if t.Role == fleet.RoleTenant {
+			owner = "for tenant " + string(t.Tenant)
+		}
+		if t.Owner != "" {
+			owner = "for " + string(t.Owner)
+		}
+		if !t.ExpiresAt.IsZero() {
+			owner += ", expires " + a.age(t.ExpiresAt)
+		}
+		a.notef("created token %s %s; it is shown only once", t.ID, owner)
+		return a.printLine("%s", t.Secret)
 	}
 	return cmd
 }
 
-// scopePath returns the API path of parts at the global scope if all is set, and otherwise under the tenant.
-func (a *app) scopePath(cmd *cobra.Command, all bool, parts ...string) (string, *session, error) {
-	if all {
+// tokenSession returns a session whose tenant is the scope of a new token. A personal token belongs to the scope of
+// its user, and a service token requires a tenant unless operator is set.
+func (a *app) tokenSession(cmd *cobra.Command, operator, personal bool) (*session, error) {
+	switch {
+	case operator:
 		s, err := a.session()
-		return apiPath(parts...), s, err
+		if err == nil {
+			s.tenant = client.OperatorScope
+		}
+		return s, err
+	case personal:
+		return a.scopeSession(cmd)
 	}
-	s, err := a.tenantSession(cmd)
-	if err != nil {
-		return "", nil, err
-	}
-	return s.path(parts...), s, nil
-}
-
-// operatorWithoutTenant reports whether the caller is an operator who selected no tenant.
-func (a *app) operatorWithoutTenant(cmd *cobra.Command) (bool, error) {
-	s, err := a.session()
-	if err != nil || s.tenant != "" {
-		return false, err
-	}
-	who, err := client.Get[apiv1.Whoami](cmd.Context(), s.Client, apiPath("whoami"), nil)
-	return who.Token.Role == fleet.RoleOperator, err
+	return a.tenantSession(cmd)
 }
 
 func (a *app) tokenList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List API tokens (all tenants for operators without --tenant)", Args: exactArgs(),
+		Use: "list", Short: "List API tokens (all tenants for operators without --tenant)", Args: exactArgs(), Annotations: allowStale(),
 		Example: "  fleetctl token list\n  fleetctl token list --idle 90d",
 	}
 	idle := cmd.Flags().String("idle", "", "only tokens unused for this long, such as 90d")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q, err := idleQuery(cmd, *idle)
+		q, err := idleFilter(cmd, *idle)
 		if err != nil {
 			return err
 		}
-		path, s, err := a.scoped(cmd, "tokens")
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		return printList(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "EXPIRES", "AGE"}, func(t fleet.Token) []any {
+		items, err := s.ListTokens(cmd.Context(), s.tenant, q, s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, []string{"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "EXPIRES", "AGE"}, func(t fleet.Token) []any {
 			return []any{t.ID, t.Role, t.Tenant, t.Comment, t.Owner, joinCompact(t.Permissions), a.age(t.LastUsedAt), a.age(t.ExpiresAt), a.age(t.CreatedAt)}
 		})
 	}
@@ -130,10 +125,15 @@ func (a *app) tokenRotate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("whoami", "rotate"), in, func(t apiv1.TokenCreated) error {
-			a.notef("token %s replaces the old token; it is shown only once", t.ID)
-			return a.printLine("%s", t.Secret)
-		}, client.NoRetry()) // the response contains a secret, and a retry would use the revoked token
+		t, err := s.RotateToken(cmd.Context(), in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		a.notef("token %s replaces the old token; it is shown only once", t.ID)
+		return a.printLine("%s", t.Secret)
 	}
 	return cmd
 }
@@ -142,14 +142,21 @@ func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke ID", Short: "Revoke an API token", Example: "  fleetctl token revoke tok-0123456789abcdef", Args: exactArgs("ID"),
 		ValidArgsFunction: firstArg(a.completeTokens),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			path, s, err := a.scoped(cmd, "tokens", args[0])
+		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
+			e, err := s.RevokeToken(cmd.Context(), s.tenant, fleet.TokenID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodDelete, path, nil, func(e apiv1.Settled) error {
-				return a.printConfirmations(e, "token "+args[0]+" revoked")
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			return a.printConfirmations(e, "token "+args[0]+" revoked")
+		}),
 	}
+}
+
+func (a *app) completeTokens(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Token, error) {
+		return s.ListTokens(ctx, s.tenant, client.IdleFilter{}, limit)
+	}, func(v fleet.Token) string { return string(v.ID) })
 }

@@ -1,13 +1,14 @@
 package cli
 
 import (
+	"context"
 	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -73,9 +74,11 @@ func (a *app) triggerAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers"), in, func(t fleet.Trigger) error {
-			return a.printLine("trigger %s added: %s", t.ID, triggerText(t.Spec))
-		})
+		t, err := s.CreateTrigger(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		return s.report("trigger %s added: %s", t.ID, triggerText(t.Spec))
 	}
 	return cmd
 }
@@ -94,38 +97,39 @@ func triggerText(s fleet.TriggerSpec) string {
 func (a *app) triggerList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List triggers", Args: exactArgs(), Example: "  fleetctl trigger list",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.tenantSession(cmd)
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListTriggers(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: s.path("triggers")}, []string{"TRIGGER", "DEFINITION", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
+			return printTable(s, items, []string{"TRIGGER", "DEFINITION", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
 				return []any{t.ID, triggerText(t.Spec), t.Spec.Comment, a.age(t.CreatedAt)}
 			})
-		},
+		}),
 	}
 }
 
 func (a *app) triggerShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show TRIGGER", Short: "Show a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger show trigger-0123456789abcdef",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.tenantSession(cmd)
+		Use: "show TRIGGER", Short: "Show a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger show trigger-0123456789abcdef",
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			v, err := s.GetTrigger(cmd.Context(), s.tenant, fleet.TriggerID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, s.path("triggers", args[0]), func(v fleet.Trigger) error {
-				t := newTable(a.Out)
-				t.row("trigger", v.ID)
-				t.row("definition", triggerText(v.Spec))
-				t.row("attack types", joinComma(v.Spec.AttackTypes))
-				t.row("hosts", joinComma(v.Spec.Hosts))
-				t.row("max entries", v.Spec.Entries())
-				t.row("comment", v.Spec.Comment)
-				t.row("created", a.age(v.CreatedAt))
-				return t.flush()
-			})
-		},
+			if a.isJSON() {
+				return s.printRecorded()
+			}
+			t := newTable(a.Out)
+			t.row("trigger", v.ID)
+			t.row("definition", triggerText(v.Spec))
+			t.row("attack types", joinComma(v.Spec.AttackTypes))
+			t.row("hosts", joinComma(v.Spec.Hosts))
+			t.row("max entries", v.Spec.Entries())
+			t.row("comment", v.Spec.Comment)
+			t.row("created", a.age(v.CreatedAt))
+			return t.flush()
+		}),
 	}
 }
 
@@ -147,30 +151,48 @@ func (a *app) triggerTest() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers", "test"), in, func(p apiv1.Page[apiv1.TriggerHit]) error {
-			if len(p.Items) == 0 {
-				return a.printLine("no address matches")
+		hits, err := s.TestTrigger(cmd.Context(), s.tenant, in, s.record)
+		if err != nil {
+			return err
+		}
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		if len(hits) == 0 {
+			return a.printLine("no address matches")
+		}
+		t := newTable(a.Out, "ADDRESS", "COUNT", "NOTE")
+		for _, h := range hits {
+			remark := ""
+			if h.Allowlisted {
+				remark = "allowlisted: exempt"
 			}
-			t := newTable(a.Out, "ADDRESS", "COUNT", "NOTE")
-			for _, h := range p.Items {
-				remark := ""
-				if h.Allowlisted {
-					remark = "allowlisted: exempt"
-				}
-				t.row(h.Address, h.Count, remark)
-			}
-			return t.flush()
-		})
+			t.row(h.Address, h.Count, remark)
+		}
+		return t.flush()
 	}
 	return cmd
 }
 
 func (a *app) triggerDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete TRIGGER", Aliases: []string{"rm"}, Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
+		Use: "delete TRIGGER", Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
 		Long: "Delete a trigger. Its list entries remain until they expire (see 'fleetctl iplist list').",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.deleteTenantObject(cmd, "trigger "+args[0]+" deleted", "triggers", args[0])
-		},
+		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+			id := fleet.TriggerID(args[0])
+			get := func(o client.Option) (fleet.Trigger, error) { return s.GetTrigger(cmd.Context(), s.tenant, id, o) }
+			return modify(get, func(current fleet.Trigger) error {
+				if err := s.DeleteTrigger(cmd.Context(), s.tenant, id, client.IfMatch(current), s.record); err != nil {
+					return err
+				}
+				return s.report("trigger %s deleted", id)
+			})
+		}),
 	}
+}
+
+func (a *app) completeTriggers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Trigger, error) {
+		return s.ListTriggers(ctx, s.tenant, limit)
+	}, func(v fleet.Trigger) string { return string(v.ID) })
 }

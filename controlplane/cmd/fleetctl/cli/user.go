@@ -1,8 +1,7 @@
 package cli
 
 import (
-	"net/http"
-	"net/url"
+	"context"
 	"strconv"
 	"strings"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -17,18 +17,9 @@ func (a *app) userCommand() *cobra.Command {
 	return commandGroup("user", "Manage users", "", a.userAdd(), a.userList(), a.userShow(), a.userSetRoles(), a.userDisable(), a.userEnable(), a.userDelete())
 }
 
-// scoped returns the API path of parts under the selected tenant or the token's tenant, or else at the vendor scope.
-func (a *app) scoped(cmd *cobra.Command, parts ...string) (string, *session, error) {
-	vendor, err := a.operatorWithoutTenant(cmd)
-	if err != nil {
-		return "", nil, err
-	}
-	return a.scopePath(cmd, vendor, parts...)
-}
-
 func (a *app) userAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"),
+		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
 		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add carol --tenant acme --role analyst",
 	}
 	in := apiv1.UserCreate{}
@@ -37,17 +28,15 @@ func (a *app) userAdd() *cobra.Command {
 	cmd.Flags().StringVar(&in.Email, "email", "", "email address")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in.ID, in.Roles = args[0], roleNames(*roles)
-		path, s, err := a.scoped(cmd, "users")
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, path, nil, in)
+		u, err := s.CreateUser(cmd.Context(), s.tenant, in, s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(u fleet.User) error {
-			return a.printLine("user %s created; to create their first token, run: fleetctl token create --user %s%s", u.ID, args[0], tenantHint(u.Tenant))
-		})
+		return s.report("user %s created; to create their first token, run: fleetctl token create --user %s%s", u.ID, args[0], tenantHint(u.Tenant))
 	}
 	return cmd
 }
@@ -73,16 +62,15 @@ func roleNames(names []string) []fleet.RoleName {
 	return out
 }
 
-// idleQuery converts --idle, a duration such as 90d or 720h, to a query.
-func idleQuery(cmd *cobra.Command, idle string) (url.Values, error) {
+// idleFilter parses --idle, a duration such as 90d or 720h.
+func idleFilter(cmd *cobra.Command, idle string) (q client.IdleFilter, err error) {
 	if idle == "" {
-		return nil, nil
+		return q, nil
 	}
-	d, err := parseLifetime(idle)
-	if err != nil {
-		return nil, usagef(cmd, "invalid --idle %s: use a duration such as 90d", idle)
+	if q.Idle, err = parseLifetime(idle); err != nil {
+		return q, usagef(cmd, "invalid --idle %s: use a duration such as 90d", idle)
 	}
-	return url.Values{"idle": {d.String()}}, nil
+	return q, nil
 }
 
 // parseLifetime parses a duration, additionally accepting whole days.
@@ -96,20 +84,24 @@ func parseLifetime(s string) (time.Duration, error) {
 
 func (a *app) userList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List users", Args: exactArgs(),
+		Use: "list", Short: "List users", Args: exactArgs(), Annotations: allowStale(),
 		Example: "  fleetctl user list\n  fleetctl user list --tenant acme --idle 90d",
 	}
 	idle := cmd.Flags().String("idle", "", "only users whose tokens are unused for this long, such as 90d")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q, err := idleQuery(cmd, *idle)
+		q, err := idleFilter(cmd, *idle)
 		if err != nil {
 			return err
 		}
-		path, s, err := a.scoped(cmd, "users")
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		return printList(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"USER", "ROLES", "STATE", "NAME", "LAST SEEN", "AGE"}, func(u fleet.User) []any {
+		items, err := s.ListUsers(cmd.Context(), s.tenant, q, s.recordItems)
+		if err != nil {
+			return err
+		}
+		return printTable(s, items, []string{"USER", "ROLES", "STATE", "NAME", "LAST SEEN", "AGE"}, func(u fleet.User) []any {
 			return []any{u.ID, joinCompact(u.Spec.Roles), userState(u), u.Spec.Name, a.age(u.LastSeenAt), a.age(u.CreatedAt)}
 		})
 	}
@@ -150,15 +142,15 @@ func (a *app) showUser(u fleet.User) error {
 
 func (a *app) userShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exactArgs("NAME"),
+		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exactArgs("NAME"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeUsers),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			path, s, err := a.scoped(cmd, "users", args[0])
+		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
+			res, err := s.GetUser(cmd.Context(), s.tenant, args[0], s.record)
 			if err != nil {
 				return err
 			}
-			return get(cmd.Context(), a, s, path, a.showUser)
-		},
+			return printResult(s, res, a.showUser)
+		}),
 	}
 }
 
@@ -173,13 +165,18 @@ func (a *app) userSetRoles() *cobra.Command {
 		if len(*roles) == 0 {
 			return usagef(cmd, "--role is required: to remove all access, use 'fleetctl user disable %s'", args[0])
 		}
-		path, s, err := a.scoped(cmd, "users", args[0])
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
 		names := roleNames(*roles)
-		return patchObject(cmd.Context(), a, s, path, func(fleet.User) any { return apiv1.UserUpdate{Roles: &names} }, func(u fleet.User) error {
-			return a.printLine("user %s has the roles %s", u.ID, joinCompact(u.Spec.Roles))
+		get := func(o client.Option) (fleet.User, error) { return s.GetUser(cmd.Context(), s.tenant, args[0], o) }
+		return modify(get, func(u fleet.User) error {
+			u, err := s.UpdateUser(cmd.Context(), s.tenant, args[0], apiv1.UserUpdate{Roles: &names}, client.IfMatch(u), s.record)
+			if err != nil {
+				return err
+			}
+			return s.report("user %s has the roles %s", u.ID, joinCompact(u.Spec.Roles))
 		})
 	}
 	return cmd
@@ -205,19 +202,20 @@ func (a *app) userEnable() *cobra.Command {
 }
 
 func (a *app) switchUser(cmd *cobra.Command, verb, done string) *cobra.Command {
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		path, s, err := a.scoped(cmd, "users", args[0], verb)
+	cmd.RunE = a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
+		change := s.DisableUser
+		if verb == "enable" {
+			change = s.EnableUser
+		}
+		u, err := change(cmd.Context(), s.tenant, args[0], s.record)
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, path, nil, nil)
-		if err != nil {
-			return err
+		if a.isJSON() {
+			return s.printRecorded()
 		}
-		return printResponse(a, raw, func(u apiv1.UserRevoked) error {
-			return a.printConfirmations(u.Settled, "user "+string(u.ID)+" "+done)
-		})
-	}
+		return a.printConfirmations(u.Settled, "user "+string(u.ID)+" "+done)
+	})
 	return cmd
 }
 
@@ -242,15 +240,24 @@ func (a *app) userDelete() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "deleting user", args[0]); err != nil {
 			return err
 		}
-		path, s, err := a.scoped(cmd, "users", args[0])
+		s, err := a.scopeSession(cmd)
 		if err != nil {
 			return err
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodDelete, path, nil, nil)
+		e, err := s.DeleteUser(cmd.Context(), s.tenant, args[0], s.record)
 		if err != nil {
 			return err
 		}
-		return printResponse(a, raw, func(e apiv1.Settled) error { return a.printConfirmations(e, "user "+args[0]+" deleted") })
+		if a.isJSON() {
+			return s.printRecorded()
+		}
+		return a.printConfirmations(e, "user "+args[0]+" deleted")
 	}
 	return cmd
+}
+
+func (a *app) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.User, error) {
+		return s.ListUsers(ctx, s.tenant, client.IdleFilter{}, limit)
+	}, func(v fleet.User) string { return string(v.ID) })
 }

@@ -2,11 +2,9 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -17,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
 // pollInterval is the delay between polls of a waiting command.
@@ -101,20 +100,16 @@ func (a *app) hostWait() *cobra.Command {
 		Example: "  fleetctl host wait shop.example.com --timeout 10m",
 	}
 	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "maximum time to wait")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
-		path, name, err := s.hostPath(args[0])
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		name, err := hostname.Canonical(args[0])
 		if err != nil {
 			return err
 		}
 		active := func(h apiv1.HostView) bool { return h.Observed.Status == fleet.StatusActive }
-		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h apiv1.HostView) error {
+		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h apiv1.HostView) error {
 			return a.printLine("host %s is active", h.Name)
 		})
-	}
+	})
 	return cmd
 }
 
@@ -139,39 +134,33 @@ func (a *app) hostCheck() *cobra.Command {
 	}
 	wait := cmd.Flags().Bool("wait", false, "wait for the result and print it")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "maximum time to wait")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
+		name, err := hostname.Canonical(args[0])
+		if err != nil {
+			return err
+		}
+		before, err := s.CheckHost(cmd.Context(), s.tenant, name, s.record)
+		if err != nil {
+			return err
+		}
 		if !*wait {
-			return a.callHost(cmd, http.MethodPost, args[0], func(h apiv1.HostView) error {
-				return a.printLine("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", h.Name)
-			}, "check")
-		}
-		s, err := a.tenantSession(cmd)
-		if err != nil {
-			return err
-		}
-		path, name, err := s.hostPath(args[0])
-		if err != nil {
-			return err
-		}
-		var before apiv1.HostView
-		if err := s.Do(cmd.Context(), http.MethodPost, path+"/check", nil, nil, &before); err != nil {
-			return err
+			return s.report("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", before.Name)
 		}
 		// Every check updates NextCheck.
 		checked := func(h apiv1.HostView) bool {
 			return !h.Observed.Routing.NextCheck.Equal(before.Observed.Routing.NextCheck)
 		}
-		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("the DNS of %s was not checked", name), checked, a.showHost)
-	}
+		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("the DNS of %s was not checked", name), checked, a.showHost)
+	})
 	return cmd
 }
 
 // awaitHost polls a host until done returns true, then prints it.
-func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout time.Duration, timeoutMsg string, done func(apiv1.HostView) bool, show func(apiv1.HostView) error) error {
-	var raw []byte
+func (a *app) awaitHost(ctx context.Context, s *session, name fleet.HostName, timeout time.Duration, timeoutMsg string, done func(apiv1.HostView) bool, show func(apiv1.HostView) error) error {
+	var h apiv1.HostView
 	err := a.wait(ctx, timeout, timeoutMsg, func(ctx context.Context) (bool, string, error) {
-		var h apiv1.HostView
-		if err := s.read(ctx, path, nil, &raw, &h); err != nil {
+		var err error
+		if h, err = s.GetHost(ctx, s.tenant, name, s.record); err != nil {
 			return false, "", err
 		}
 		return done(h), hostLine(h.Observed), nil
@@ -179,7 +168,7 @@ func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout ti
 	if err != nil {
 		return err
 	}
-	return printResponse(a, raw, show)
+	return printResult(s, h, show)
 }
 
 // watchFlag adds --watch.
@@ -187,15 +176,19 @@ func watchFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().Bool("watch", false, "watch for changes until interrupted; with -o json, print one object per line")
 }
 
-// watchObject prints an object whenever it changes. It clears a terminal first, and otherwise prints a separator line.
-// Connection failures are reported and retried.
-func watchObject[T any](ctx context.Context, a *app, s *session, path string, show func(T) error) error {
-	printed := false
-	o := client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
-	return client.Watch(ctx, s.Client, path, nil, o, func(raw json.RawMessage) error {
+// watchOptions reports and retries connection failures.
+func (a *app) watchOptions() client.WatchOptions {
+	return client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
+}
+
+// redraw returns a watch function that prints each version of an object. It clears a terminal first, and otherwise
+// prints a separator line. The watch must use s.record.
+func redraw[T any](s *session, show func(T) error) func(T) error {
+	a, printed := s.app, false
+	return func(v T) error {
 		switch {
 		case a.isJSON():
-			return printResponse(a, append(raw, '\n'), show)
+			return a.printJSON(s.recordedLine())
 		case isTerminal(a.Out):
 			if err := write(a.Out, []byte("\x1b[H\x1b[2J")); err != nil {
 				return err
@@ -206,6 +199,6 @@ func watchObject[T any](ctx context.Context, a *app, s *session, path string, sh
 			}
 		}
 		printed = true
-		return printResponse(a, raw, show)
-	})
+		return show(v)
+	}
 }

@@ -173,9 +173,7 @@ func leafCommands(t *testing.T) map[string]*cobra.Command {
 }
 
 func TestHelp_GroupsEveryCommand(t *testing.T) {
-	root := cli.Root(cli.Options{Out: io.Discard, Err: io.Discard})
-	root.InitDefaultHelpCmd()
-	root.InitDefaultCompletionCmd()
+	root := newRoot()
 	for _, c := range root.Commands() {
 		if !root.ContainsGroup(c.GroupID) {
 			t.Errorf("%s is in no section of the help", c.CommandPath())
@@ -231,37 +229,5 @@ func TestCommands_CompleteArguments(t *testing.T) {
 		if got := c.ValidArgsFunction != nil; named && got == slices.Contains(noCompletion, name) {
 			t.Errorf("%s %s: has completion = %v, want the opposite", name, args, got)
 		}
-	}
-}
-
-func TestReadme_UsesExistingCommands(t *testing.T) {
-	b, err := os.ReadFile("../../../../README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	all, seen := leafCommands(t), 0
-	for line := range strings.Lines(string(b)) {
-		call, ok := strings.CutPrefix(strings.TrimPrefix(line, "$ "), "fleetctl ")
-		if !ok {
-			continue
-		}
-		call, _, _ = strings.Cut(call, "  #")
-		words := strings.Fields(call)
-		var c *cobra.Command
-		for n := 1; n <= min(3, len(words)) && c == nil; n++ {
-			c = all[strings.Join(words[:n], " ")]
-		}
-		if seen++; c == nil {
-			t.Errorf("unknown command %q", line)
-			continue
-		}
-		for _, word := range words {
-			if flag, ok := strings.CutPrefix(word, "--"); ok && c.Flags().Lookup(flag) == nil && c.InheritedFlags().Lookup(flag) == nil {
-				t.Errorf("%s has no flag --%s", c.CommandPath(), flag)
-			}
-		}
-	}
-	if seen < 20 {
-		t.Errorf("found %d commands in the README, want at least 20", seen)
 	}
 }

@@ -15,14 +15,14 @@ import (
 func newUser(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *client.Client {
 	t.Helper()
 	op := c.client()
-	if _, err := client.Post[fleet.User](t.Context(), op, "/v1/users", apiv1.UserCreate{ID: name, Roles: roles}); err != nil {
+	if _, err := op.CreateUser(t.Context(), client.OperatorScope, apiv1.UserCreate{ID: name, Roles: roles}); err != nil {
 		t.Fatal(err)
 	}
-	first, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tokens", apiv1.TokenCreate{User: name})
+	first, err := op.CreateToken(t.Context(), client.OperatorScope, apiv1.TokenCreate{User: name})
 	if err != nil {
 		t.Fatal(err)
 	}
-	personal, err := client.Post[apiv1.TokenCreated](t.Context(), c.client(first.Secret), "/v1/whoami/rotate", apiv1.TokenRotate{})
+	personal, err := c.client(first.Secret).RotateToken(t.Context(), apiv1.TokenRotate{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,16 +33,16 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	op := c.client()
-	who, err := client.Get[apiv1.Whoami](t.Context(), op, "/v1/whoami", nil)
+	who, err := op.Whoami(t.Context())
 	if err != nil || who.Token.Owner != fleet.OwnerUser || len(who.Permissions) != len(fleet.Permissions()) {
 		t.Errorf("whoami with the first operator token = %+v, %v", who, err)
 	}
 	for range 3 { // repeat to rule out lucky timing; more rounds would hit the authentication failure limit
-		created, err := client.Post[fleet.User](t.Context(), op, "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
+		created, err := op.CreateUser(t.Context(), client.OperatorScope, apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		tok, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tokens", apiv1.TokenCreate{User: "alice"})
+		tok, err := op.CreateToken(t.Context(), client.OperatorScope, apiv1.TokenCreate{User: "alice"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +98,7 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		if !errors.As(err, &pending) || !errors.Is(err, fleet.ErrDenied) {
 			t.Fatalf("removal without approval = %v, want a pending approval", err)
 		}
-		done, err := client.Post[fleet.Approval](t.Context(), carol, "/v1/approvals/"+string(pending.ID)+"/approve", nil)
+		done, err := carol.Approve(t.Context(), string(pending.ID))
 		if err != nil || done.State != fleet.ApprovalExecuted {
 			t.Fatalf("%+v, %v", done, err)
 		}

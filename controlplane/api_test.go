@@ -32,7 +32,7 @@ type testNode struct {
 func (c *cluster) enroll(id fleet.NodeID, address string, member int) testNode {
 	c.t.Helper()
 	t := c.t
-	tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
+	tok, err := c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	check(t, err)
 	key, err := mtls.NewKey()
 	check(t, err)
@@ -43,7 +43,7 @@ func (c *cluster) enroll(id fleet.NodeID, address string, member int) testNode {
 	pin := tok.Secret[strings.LastIndex(tok.Secret, ".")+1:]
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.PinnedTLS(pin)}))
 	m := testNode{csr: string(csr)}
-	m.EnrollResponse, err = client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/enroll", fleet.EnrollRequest{
+	m.EnrollResponse, err = cl.Internal().EnrollNode(t.Context(), fleet.EnrollRequest{
 		Token: tok.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Sent: time.Now().UTC(),
 	})
 	check(t, err)
@@ -87,24 +87,24 @@ func TestAPI_NodeUsesAnyMember(t *testing.T) {
 		cl := c.node(m, member)
 		renewal, err := mtls.SignRenewal(m.source.Certificate(), m.Cluster, "n1", []byte(m.csr), time.Now())
 		check(t, err)
-		if _, err := client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/renew", renewal); err != nil {
+		if _, err := cl.Internal().RenewNode(t.Context(), renewal); err != nil {
 			t.Error(err)
 		}
 		c.await("the poll returns a manifest of every kind", func() bool {
-			set, err := client.Post[fleet.ManifestSet](t.Context(), cl, "/v1/edge/poll", reportOf("n1"))
+			set, err := cl.Internal().Poll(t.Context(), reportOf("n1"))
 			return err == nil && len(set.Manifests) == len(fleet.TenantKinds) && set.Envelope != nil
 		})
 	}
 	// A follower forwards HTTPS reports to the leader.
 	c.await("the leader marks the node up", func() bool {
-		_, err := client.Post[fleet.ManifestSet](t.Context(), c.node(m, follower), "/v1/edge/poll", reportOf("n1"))
-		n, showErr := client.Get[fleet.Node](t.Context(), c.client(), "/v1/nodes/n1", nil)
+		_, err := c.node(m, follower).Internal().Poll(t.Context(), reportOf("n1"))
+		n, showErr := c.client().GetNode(t.Context(), "n1")
 		return err == nil && showErr == nil && n.Observed.State == fleet.NodeUp
 	})
 	check(t, c.client().Do(t.Context(), http.MethodDelete, "/v1/nodes/n1", nil, nil, nil))
 	for member := range c.members {
 		c.await("the revocation is replicated", func() bool {
-			_, err := client.Post[fleet.ManifestSet](t.Context(), c.node(m, member), "/v1/edge/poll", reportOf("n1"))
+			_, err := c.node(m, member).Internal().Poll(t.Context(), reportOf("n1"))
 			return errors.Is(err, fleet.ErrDenied)
 		})
 	}
@@ -115,7 +115,7 @@ func TestAPI_TailsEvents(t *testing.T) {
 	c := start(t, 1)
 	op := c.client()
 	tenant(t, op, "red")
-	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
+	created, err := op.CreateToken(t.Context(), "red", apiv1.TokenCreate{})
 	check(t, err)
 	m := c.enroll("n1", "192.0.2.1", 0)
 	events := make(chan fleet.Event, 16)
@@ -154,7 +154,7 @@ func TestAPI_TailsEvents(t *testing.T) {
 	if e := <-events; e.Tenant != "red" || e.NodeID != "n1" {
 		t.Errorf("event %+v", e)
 	}
-	got, err := client.All[fleet.Event](t.Context(), c.client(created.Secret), "/v1/tenants/red/events", url.Values{"limit": {"1"}})
+	got, err := c.client(created.Secret).ListEvents(t.Context(), "red", client.EventFilter{})
 	if err != nil || len(got) == 0 {
 		t.Errorf("%d events, %v", len(got), err)
 	}
@@ -179,10 +179,10 @@ func TestAPI_DeleteUnresolvableHostRequiresForce(t *testing.T) {
 	c := start(t, 1)
 	op := c.client()
 	tenant(t, op, "red")
-	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
+	created, err := op.CreateToken(t.Context(), "red", apiv1.TokenCreate{})
 	check(t, err)
 	red := c.client(created.Secret)
-	_, err = client.Post[apiv1.HostView](t.Context(), red, "/v1/tenants/red/hosts", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
+	_, err = red.CreateHost(t.Context(), "red", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
 	check(t, err)
 	force := url.Values{"force": {"true"}}
 	const path = "/v1/tenants/red/hosts/a.example.com"

@@ -37,7 +37,7 @@ func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 		t.Helper()
 		for i := from; i < to; i++ {
 			c.await("a write is accepted", func() bool {
-				_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: fleet.TenantID(fmt.Sprint("t", i))})
+				_, err := c.client().CreateTenant(t.Context(), apiv1.TenantCreate{ID: fleet.TenantID(fmt.Sprint("t", i))})
 				return err == nil
 			})
 		}
@@ -56,14 +56,14 @@ func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 	awaitSegments(15, stopped)
 	c.await("the deleted segment is restored", func() bool { _, err := os.Stat(lost); return err == nil })
 	c.members = append(c.members[:stopped:stopped], c.members[stopped+1:]...)
-	newest, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), c.client(), "/v1/audit", url.Values{"newest": {"true"}, "limit": {"1"}})
-	if err != nil || len(newest.Items) != 1 {
+	newest, err := c.client().ListAuditEntries(t.Context(), client.AuditFilter{Newest: true}, client.Limit(1))
+	if err != nil || len(newest) != 1 {
 		t.Fatal(err)
 	}
 	hashes := map[string]bool{}
 	for i := range c.members {
 		var report audit.Report
-		q := url.Values{"consistency": {"stale"}, "to": {strconv.FormatUint(newest.Items[0].Seq, 10)}}
+		q := url.Values{"consistency": {"stale"}, "to": {strconv.FormatUint(newest[0].Seq, 10)}}
 		c.await("the member returns a valid export", func() bool {
 			b, err := c.at(i).Raw(t.Context(), http.MethodGet, "/v1/audit/export", q, nil)
 			if err == nil {
@@ -71,7 +71,7 @@ func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 			}
 			return err == nil
 		})
-		if report.From != 1 || report.To != newest.Items[0].Seq || report.Entries < 150 {
+		if report.From != 1 || report.To != newest[0].Seq || report.Entries < 150 {
 			t.Errorf("%+v", report)
 		}
 		hashes[report.Hash] = true

@@ -17,7 +17,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/recovery"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
@@ -49,7 +48,7 @@ func (c *cluster) awaitBackups(desc string, ok func(fleet.BackupStatus) bool) fl
 	var s fleet.BackupStatus
 	c.await(desc, func() bool {
 		var err error
-		s, err = client.Get[fleet.BackupStatus](c.t.Context(), c.client(), "/v1/cluster/backups", nil)
+		s, err = c.client().GetBackupStatus(c.t.Context())
 		return err == nil && ok(s)
 	})
 	return s

@@ -10,7 +10,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -47,7 +46,7 @@ func TestChecks_UnreachableMembers(t *testing.T) {
 	c := start(t, 1)
 	for i := 2; i <= 4; i++ {
 		cfg := newConfig(t, fmt.Sprintf("m%d", i), c.kek)
-		tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err := c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -59,12 +58,12 @@ func TestChecks_UnreachableMembers(t *testing.T) {
 		}
 	}
 	// the client times out after 10s
-	p, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	p, err := c.client().CheckCluster(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	failed := map[string]string{}
-	for _, check := range p.Items {
+	for _, check := range p {
 		if check.State == fleet.CheckFail {
 			failed[check.Name] = check.Detail
 		}

@@ -2,12 +2,10 @@ package controlplane_test
 
 import (
 	"errors"
-	"fmt"
 	"sync"
 	"testing"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -32,7 +30,7 @@ func (c *cluster) checkConcurrentClaims(t *testing.T) {
 		for j, owner := range []string{"north", "south"} {
 			wg.Go(func() {
 				claim := apiv1.HostCreate{Name: pair[j], Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-				added[j], errs[j] = client.Post[apiv1.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", owner), claim)
+				added[j], errs[j] = c.at((i+j)%len(c.members)).CreateHost(t.Context(), fleet.TenantID(owner), claim)
 			})
 		}
 		wg.Wait()
@@ -40,7 +38,7 @@ func (c *cluster) checkConcurrentClaims(t *testing.T) {
 			t.Fatalf("%v: %v", pair, err)
 		}
 		for _, h := range added {
-			got, err := client.Get[apiv1.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
+			got, err := c.client().GetHost(t.Context(), h.Tenant, h.Name)
 			if err != nil || !got.Contested {
 				t.Errorf("%s of %s: contested = %t (%v), want true", h.Name, h.Tenant, got.Contested, err)
 			}

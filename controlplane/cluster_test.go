@@ -99,7 +99,7 @@ func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster 
 		c.join(newConfig(t, fmt.Sprintf("m%d", i), c.kek))
 	}
 	c.await("all members vote", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -116,7 +116,7 @@ func (c *cluster) join(cfg controlplane.Config) {
 	var tok apiv1.JoinTokenCreated
 	c.await("a join token is created", func() bool {
 		var err error
-		tok, err = client.Post[apiv1.JoinTokenCreated](c.t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err = c.client().CreateJoinToken(c.t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		return err == nil && tok.Secret != "" // the response to a retry after an election omits the secret
 	})
 	if _, err := controlplane.Join(c.t.Context(), cfg, tok.Secret, c.members[0].config.APIListen); err != nil {
@@ -186,7 +186,7 @@ func (c *cluster) leader() int {
 	c.t.Helper()
 	leader := -1
 	c.await("there is a leader", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(c.t.Context(), client.ClusterOptions{})
 		for i, m := range c.members {
 			if err == nil && m.config.Member == s.Leader {
 				leader = i
@@ -199,7 +199,7 @@ func (c *cluster) leader() int {
 
 func tenant(t *testing.T, c *client.Client, id fleet.TenantID) {
 	t.Helper()
-	if _, err := client.Post[fleet.Tenant](t.Context(), c, "/v1/tenants", apiv1.TenantCreate{ID: id}); err != nil {
+	if _, err := c.CreateTenant(t.Context(), apiv1.TenantCreate{ID: id}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -212,7 +212,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 
 	t.Run("write through a follower", func(t *testing.T) {
 		tenant(t, c.at(follower), "acme")
-		got, err := client.Get[fleet.Tenant](t.Context(), c.at((lead+2)%3), "/v1/tenants/acme", nil)
+		got, err := c.at((lead+2)%3).GetTenant(t.Context(), "acme")
 		if err != nil || got.Spec.Form != fleet.SecurityEdge {
 			t.Errorf("got %+v, %v", got, err)
 		}
@@ -239,7 +239,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 		c.await("equal hashes", func() bool {
 			seen := map[string]bool{}
 			for i := range c.members {
-				s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(i), "/v1/cluster", url.Values{"hash": {"true"}})
+				s, err := c.at(i).GetCluster(t.Context(), client.ClusterOptions{Hash: true})
 				if err != nil {
 					return false
 				}
@@ -254,7 +254,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 	t.Run("leader failover and rejoin", func(t *testing.T) {
 		c.members[lead].stop(t)
 		c.await("a write is accepted", func() bool {
-			_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: "after"})
+			_, err := c.client().CreateTenant(t.Context(), apiv1.TenantCreate{ID: "after"})
 			return err == nil || errors.Is(err, fleet.ErrConflict)
 		})
 		old := c.members[lead].config
@@ -262,7 +262,7 @@ func TestCluster_ThreeMembers(t *testing.T) {
 		r := c.run(old)
 		cl := c.must(client.New(client.Options{Addrs: []string{r.config.APIListen}, CACert: c.cacert, Token: c.token}))
 		c.await("the restarted member has the write", func() bool {
-			_, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/after", url.Values{"consistency": {"stale"}})
+			err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/after", url.Values{"consistency": {"stale"}}, nil, nil)
 			return err == nil
 		})
 	})
@@ -272,18 +272,18 @@ func TestCluster_ThreeMembers(t *testing.T) {
 		}
 		one := c.at(0)
 		c.await("the loss of quorum is detected", func() bool {
-			_, err := client.Post[fleet.Tenant](t.Context(), one, "/v1/tenants", apiv1.TenantCreate{ID: "nobody"})
+			_, err := one.CreateTenant(t.Context(), apiv1.TenantCreate{ID: "nobody"})
 			return errors.Is(err, fleet.ErrUnavailable) && strings.Contains(err.Error(), "no leader")
 		})
-		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}); err != nil {
+		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}, nil, nil); err != nil {
 			t.Errorf("stale read: %v", err)
 		}
 		aged := url.Values{"consistency": {"stale"}, "max_age": {"1ms"}}
-		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "last had contact with the leader") {
+		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", aged, nil, nil); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "last had contact with the leader") {
 			t.Errorf("stale read with a short max_age: %v", err)
 		}
 		aged.Set("max_age", "1h")
-		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); err != nil {
+		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", aged, nil, nil); err != nil {
 			t.Errorf("stale read with a long max_age: %v", err)
 		}
 	})
@@ -291,19 +291,11 @@ func TestCluster_ThreeMembers(t *testing.T) {
 
 func auditLog(t *testing.T, c *client.Client) []fleet.AuditEntry {
 	t.Helper()
-	var all []fleet.AuditEntry
-	q := url.Values{"limit": {"100"}}
-	for {
-		p, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), c, "/v1/audit", q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, p.Items...)
-		if p.Next == "" {
-			return all
-		}
-		q.Set("cursor", p.Next)
+	all, err := c.ListAuditEntries(t.Context(), client.AuditFilter{})
+	if err != nil {
+		t.Fatal(err)
 	}
+	return all
 }
 
 func TestCluster_TenantIsolation(t *testing.T) {
@@ -312,13 +304,13 @@ func TestCluster_TenantIsolation(t *testing.T) {
 	op := c.client()
 	tenant(t, op, "red")
 	tenant(t, op, "blue")
-	created, err := client.Post[apiv1.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", apiv1.TokenCreate{})
+	created, err := op.CreateToken(t.Context(), "red", apiv1.TokenCreate{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	red := c.client(created.Secret)
 	host := apiv1.HostCreate{Name: "API.Red.Example.", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-	h, err := client.Post[apiv1.HostView](t.Context(), red, "/v1/tenants/red/hosts", host)
+	h, err := red.CreateHost(t.Context(), "red", host)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -372,7 +364,7 @@ func TestCluster_RestartWithoutQuorum(t *testing.T) {
 	tenant(t, c.client(), "acme")
 	for i := range c.members {
 		c.await("every member has the tenant", func() bool {
-			_, err := client.Get[fleet.Tenant](t.Context(), c.at(i), "/v1/tenants/acme", url.Values{"consistency": {"stale"}})
+			err := c.at(i).Do(t.Context(), http.MethodGet, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}, nil, nil)
 			return err == nil
 		})
 	}
@@ -388,10 +380,10 @@ func TestCluster_RestartWithoutQuorum(t *testing.T) {
 	alone := c.run(c.members[1].config)
 	cl := c.must(client.New(client.Options{Addrs: []string{alone.config.APIListen}, CACert: c.cacert, Token: c.token}))
 	c.await("a stale read succeeds", func() bool {
-		_, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/acme", url.Values{"consistency": {"stale"}})
+		err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}, nil, nil)
 		return err == nil
 	})
-	if _, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/acme", nil); !errors.Is(err, fleet.ErrUnavailable) {
+	if _, err := cl.GetTenant(t.Context(), "acme"); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("a linearizable read: %v", err)
 	}
 	c.await("/readyz reports no leader", func() bool { return strings.Contains(readyz(t, alone), "no leader") })
@@ -432,7 +424,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", c.kek)
-	tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+	tok, err := c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -449,7 +441,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 		t.Fatal(err)
 	}
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil)}))
-	s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+	s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 	if err != nil || len(s.Members) != 2 {
 		t.Fatalf("members %+v, %v", s.Members, err)
 	}
@@ -466,7 +458,7 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	c.run(c.members[0].config)
 	c.run(cfg)
 	c.await("the reachable member is promoted", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && len(s.Members) == 2 && s.Members[1].Suffrage == "voter"
 	})
 }

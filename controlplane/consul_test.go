@@ -52,7 +52,7 @@ func TestConsul(t *testing.T) {
 	t.Run("join through Consul", func(t *testing.T) {
 		health(members, map[string]string{"m1": "passing"})
 		s.Register("stranger", members, strings.Split(s.Address, ":")[0], 8500) // not a member, so the CA pin rejects it
-		tok, err := client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err := c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -95,7 +95,7 @@ func TestConsul(t *testing.T) {
 
 	tenant(t, c.client(), "acme")
 	services := func() []fleet.ResolvedOrigin {
-		h, err := client.Get[apiv1.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts/www.acme.example", nil)
+		h, err := c.client().GetHost(t.Context(), "acme", "www.acme.example")
 		if err != nil {
 			return nil
 		}
@@ -121,7 +121,7 @@ func TestConsul(t *testing.T) {
 		})
 	}
 	t.Run("service origin", func(t *testing.T) {
-		if _, err := client.Post[apiv1.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
+		if _, err := c.client().CreateHost(t.Context(), "acme", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
 			t.Fatal(err)
 		}
 		resolved(fleet.ConditionWaiting, fleet.ReasonOriginUnresolved)
@@ -145,8 +145,8 @@ func TestConsul(t *testing.T) {
 	t.Run("Consul outage", func(t *testing.T) {
 		s.Kill()
 		c.await("the check warns", func() bool {
-			p, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
-			return err == nil && slices.ContainsFunc(p.Items, func(k fleet.Check) bool {
+			p, err := c.client().CheckCluster(t.Context())
+			return err == nil && slices.ContainsFunc(p, func(k fleet.Check) bool {
 				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes are unaffected")
 			})
 		})
@@ -186,7 +186,7 @@ func (c *cluster) startHeartbeats(m testNode) (beat, stop func()) {
 		end = cancel
 		group.Go(func() {
 			for ctx.Err() == nil {
-				_, _ = client.Post[fleet.ManifestSet](ctx, cl, "/v1/edge/poll", reportOf(m.Node)) // retried by the loop
+				_, _ = cl.Internal().Poll(ctx, reportOf(m.Node)) // retried by the loop
 				select {
 				case <-ctx.Done():
 				case <-time.After(100 * time.Millisecond):

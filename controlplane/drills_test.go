@@ -10,7 +10,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -28,7 +27,7 @@ func (c *cluster) runRestoreDrill() fleet.Drill {
 // startRestoreDrill starts a restore drill.
 func (c *cluster) startRestoreDrill() fleet.Drill {
 	c.t.Helper()
-	d, err := client.Post[fleet.Drill](c.t.Context(), c.client(), "/v1/drills", apiv1.DrillCreate{Kind: fleet.DrillRestore})
+	d, err := c.client().StartDrill(c.t.Context(), apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -41,7 +40,7 @@ func (c *cluster) drill(id string) fleet.Drill {
 	var d fleet.Drill
 	c.await("the drill can be read", func() bool {
 		var err error
-		d, err = client.Get[fleet.Drill](c.t.Context(), c.client(), "/v1/drills/"+id, nil)
+		d, err = c.client().GetDrill(c.t.Context(), id)
 		return err == nil
 	})
 	return d

@@ -44,11 +44,11 @@ func (w *writers) run(at *client.Client, writer int) {
 		default:
 		}
 		id := fleet.TenantID(fmt.Sprintf("%s-%d-%d", w.name, writer, n))
-		if _, err := client.Post[fleet.Tenant](w.t.Context(), at, "/v1/tenants", apiv1.TenantCreate{ID: id}); err != nil {
+		if _, err := at.CreateTenant(w.t.Context(), apiv1.TenantCreate{ID: id}); err != nil {
 			w.t.Errorf("write %s: %v", id, err)
 			return
 		}
-		if _, err := client.Get[fleet.Tenant](w.t.Context(), at, "/v1/tenants/"+string(id), nil); err != nil {
+		if _, err := at.GetTenant(w.t.Context(), id); err != nil {
 			w.t.Errorf("read acknowledged tenant %s: %v", id, err)
 			return
 		}
@@ -96,7 +96,7 @@ func TestFailover_TransferIsLossless(t *testing.T) {
 		if lead := c.leader(); i%2 == 0 {
 			in.To = c.members[(lead+1)%3].config.Member
 		}
-		got, err := client.Post[apiv1.LeaderTransferred](t.Context(), c.at(i%3), "/v1/cluster/transfer-leader", in)
+		got, err := c.at(i%3).TransferLeader(t.Context(), in)
 		if err != nil || got.Leader == got.From || in.To != "" && got.Leader != in.To {
 			t.Errorf("transfer %d to %q: %+v, %v", i, in.To, got, err)
 		}
@@ -141,7 +141,7 @@ func TestFailover_RetriesAreIdempotent(t *testing.T) {
 			for i := range each {
 				spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i)}
 				// The rule has no ID, so a duplicated request would create a second rule.
-				if _, err := client.Post[fleet.Rule](t.Context(), cl, "/v1/tenants/red/rules", apiv1.RuleCreate{Spec: spec}); err != nil {
+				if _, err := cl.CreateRule(t.Context(), "red", apiv1.RuleCreate{Spec: spec}); err != nil {
 					failed <- err
 				}
 				started <- struct{}{}
@@ -158,7 +158,7 @@ func TestFailover_RetriesAreIdempotent(t *testing.T) {
 		t.Errorf("request failed: %v", err)
 	}
 	c.members = append(c.members[:lead], c.members[lead+1:]...)
-	rules, err := client.All[fleet.Rule](t.Context(), c.client(), "/v1/tenants/red/rules", nil)
+	rules, err := c.client().ListRules(t.Context(), "red", client.RuleFilter{})
 	if err != nil {
 		t.Fatal(err)
 	}

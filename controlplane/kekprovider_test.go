@@ -117,7 +117,7 @@ func (c *cluster) awaitKEKStatus(r *runningMember, loaded, up string, words ...s
 func (c *cluster) awaitLeader(i int) {
 	c.t.Helper()
 	c.await("member "+string(c.members[i].config.Member)+" leads", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(c.t.Context(), client.ClusterOptions{})
 		return err == nil && s.Leader == c.members[i].config.Member
 	})
 }
@@ -134,7 +134,7 @@ func (c *cluster) transferTo(i int) {
 func (c *cluster) awaitJoinToken(i int) {
 	c.t.Helper()
 	c.await("a join token is created through member "+string(c.members[i].config.Member), func() bool {
-		_, err := client.Post[apiv1.JoinTokenCreated](c.t.Context(), c.at(i), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
+		_, err := c.at(i).CreateJoinToken(c.t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 		return err == nil
 	})
 }
@@ -146,7 +146,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	var tok apiv1.JoinTokenCreated
 	c.await("a join token is created", func() (ok bool) {
 		var err error
-		tok, err = client.Post[apiv1.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+		tok, err = c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		return err == nil
 	})
 	if _, err := controlplane.Join(t.Context(), cfg, tok.Secret, c.members[0].config.APIListen); err != nil {
@@ -155,7 +155,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	kms := &fakeKMS{file: c.kek, failure: fleet.NewError(fleet.ErrUnavailable, "kms", "the service answers 503")}
 	m2 := c.runWithProvider(cfg, kms)
 	c.await("both members vote", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m apiv1.MemberStatus) bool { return m.Suffrage != "voter" })
 	})
 
@@ -163,7 +163,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	c.awaitKEKStatus(m2, "0", "0", "the key management service", "the service answers 503", "copy the key from another member", "retrying every 200ms")
 	tenant(t, c.at(0), "red")
 	c.await("the member reads", func() bool {
-		got, err := client.Get[fleet.Tenant](t.Context(), c.at(1), "/v1/tenants/red", nil)
+		got, err := c.at(1).GetTenant(t.Context(), "red")
 		return err == nil && got.ID == "red"
 	})
 	c.awaitJoinToken(1)
@@ -201,7 +201,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	kms.mu.Unlock()
 	c.awaitKEKStatus(m2, "1", "1")
 	c.await("the cluster sees its key", func() bool {
-		s, err := client.Get[apiv1.KEKStatus](t.Context(), c.client(), "/v1/cluster/kek", nil)
+		s, err := c.client().GetKEKStatus(t.Context())
 		return err == nil && len(s.Members) == 2 && slices.Equal(s.Members[0].Keys, s.Members[1].Keys)
 	})
 	c.transferTo(1)

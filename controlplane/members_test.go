@@ -18,11 +18,11 @@ import (
 
 // suffrage returns a member's suffrage, or "" if it is not in the cluster.
 func (c *cluster) suffrage(id fleet.MemberID) string {
-	p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](c.t.Context(), c.client(), "/v1/cluster/members", nil)
+	p, err := c.client().ListMembers(c.t.Context())
 	if err != nil {
 		return "unknown"
 	}
-	for _, m := range p.Items {
+	for _, m := range p {
 		if m.ID == id {
 			return m.Suffrage
 		}
@@ -50,7 +50,7 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 
 	// Remove the leader. It transfers leadership and exits when it learns of its removal.
 	removed := c.members[0]
-	if _, err := client.Post[apiv1.LeaderTransferred](t.Context(), c.client(), "/v1/cluster/transfer-leader", apiv1.LeaderTransfer{To: removed.config.Member}); err != nil {
+	if _, err := c.client().TransferLeader(t.Context(), apiv1.LeaderTransfer{To: removed.config.Member}); err != nil {
 		t.Fatal(err)
 	}
 	c.members = c.members[1:]
@@ -106,9 +106,9 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 	}
 	var healthy []fleet.MemberID
 	c.await("all members are healthy", func() bool {
-		p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](t.Context(), c.client(), "/v1/cluster/members", nil)
+		p, err := c.client().ListMembers(t.Context())
 		healthy = nil
-		for _, m := range p.Items {
+		for _, m := range p {
 			if m.Health != nil && m.Health.Healthy {
 				healthy = append(healthy, m.ID)
 			}
@@ -124,8 +124,8 @@ func TestAutopilot_PromotesAfterStabilization(t *testing.T) {
 	newcomer := newConfig(t, "m2", c.kek)
 	c.join(newcomer)
 	c.await("the new member is healthy", func() bool {
-		p, err := client.Get[apiv1.Page[apiv1.MemberStatus]](t.Context(), c.at(0), "/v1/cluster/members", nil)
-		return err == nil && len(p.Items) == 2 && p.Items[1].Suffrage == "nonvoter" && p.Items[1].Health != nil && p.Items[1].Health.Healthy
+		p, err := c.at(0).ListMembers(t.Context())
+		return err == nil && len(p) == 2 && p[1].Suffrage == "nonvoter" && p[1].Health != nil && p[1].Health.Healthy
 	})
 	c.members[1].stop(t)
 	tenant(t, c.at(0), "while-it-is-away")
@@ -204,7 +204,7 @@ func TestAutopilot_RemovesOnlyDeadMembers(t *testing.T) {
 	c.join(dead)
 	c.join(noAPI)
 	members := func() map[fleet.MemberID]string {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", nil)
+		s, err := c.at(0).GetCluster(t.Context(), client.ClusterOptions{})
 		if err != nil {
 			return nil
 		}

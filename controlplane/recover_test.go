@@ -33,7 +33,7 @@ func (c *cluster) snapshot() []byte {
 	var opts bytes.Buffer
 	c.await("a snapshot is saved", func() bool {
 		opts.Reset()
-		return c.client().Download(c.t.Context(), "/v1/cluster/snapshot", &opts) == nil
+		return c.client().SaveSnapshot(c.t.Context(), &opts) == nil
 	})
 	return opts.Bytes()
 }
@@ -44,7 +44,7 @@ func (c *cluster) awaitStatus() apiv1.ClusterStatus {
 	var s apiv1.ClusterStatus
 	c.await("there is a leader", func() bool {
 		var err error
-		s, err = client.Get[apiv1.ClusterStatus](c.t.Context(), c.client(), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		s, err = c.client().GetCluster(c.t.Context(), client.ClusterOptions{Hash: true})
 		return err == nil && s.Leader != ""
 	})
 	return s
@@ -53,13 +53,13 @@ func (c *cluster) awaitStatus() apiv1.ClusterStatus {
 func (c *cluster) addTenant(id fleet.TenantID) {
 	c.t.Helper()
 	c.await("tenant "+string(id)+" exists", func() bool {
-		_, err := client.Post[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants", apiv1.TenantCreate{ID: id})
+		_, err := c.client().CreateTenant(c.t.Context(), apiv1.TenantCreate{ID: id})
 		return err == nil || errors.Is(err, fleet.ErrConflict)
 	})
 }
 
 func (c *cluster) hasTenant(id fleet.TenantID) bool {
-	_, err := client.Get[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants/"+string(id), nil)
+	_, err := c.client().GetTenant(c.t.Context(), id)
 	return err == nil
 }
 
@@ -133,11 +133,11 @@ func TestRecover(t *testing.T) {
 	c.awaitStatus()
 	c.join(newConfig(t, "m4", c.kek))
 	c.await("the newcomer has the same state", func() bool {
-		one, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		one, err := c.at(0).GetCluster(t.Context(), client.ClusterOptions{Hash: true})
 		if err != nil {
 			return false
 		}
-		other, err := client.Get[apiv1.ClusterStatus](t.Context(), c.at(1), "/v1/cluster", map[string][]string{"hash": {"true"}})
+		other, err := c.at(1).GetCluster(t.Context(), client.ClusterOptions{Hash: true})
 		return err == nil && len(one.Members) == 2 && one.Applied == other.Applied && one.StateHash == other.StateHash
 	})
 	if !c.hasTenant("after") {
@@ -197,7 +197,7 @@ func TestInitFromSnapshot(t *testing.T) {
 	c.addTenant("new")
 	c.join(newConfig(t, "m8", c.kek))
 	c.await("two members vote", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
+		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && len(s.Members) == 2 && s.Members[0].Suffrage == "voter" && s.Members[1].Suffrage == "voter"
 	})
 }

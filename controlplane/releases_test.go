@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
@@ -18,7 +17,7 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	follower := (c.leader() + 1) % 3
-	key, err := client.Post[apiv1.ReleaseKey](t.Context(), c.at(follower), "/v1/release-keys", nil)
+	key, err := c.at(follower).CreateReleaseKey(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,31 +39,30 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Post[release.Summary](t.Context(), c.at(follower), "/v1/releases", r); err != nil {
+	if _, err := c.at(follower).PublishRepository(t.Context(), r, client.PublishOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	available := func() bool {
-		p, err := client.Get[apiv1.Page[apiv1.NodeRelease]](t.Context(), c.client(), "/v1/releases", nil)
-		return err == nil && len(p.Items) == 1 && p.Items[0].Available
+		p, err := c.client().ListReleases(t.Context())
+		return err == nil && len(p) == 1 && p[0].Available
 	}
 	if available() {
 		t.Error("release is available before its binary was uploaded")
 	}
-	path := "/v1/release-files/" + string(file.Digest)
-	if _, err := c.at(follower).Upload(t.Context(), path, nil, bytes.NewReader(binary), file.Size, nil); err != nil {
+	if err := c.at(follower).UploadReleaseFile(t.Context(), file.Digest, bytes.NewReader(binary), file.Size); err != nil {
 		t.Fatal(err)
 	}
 	c.await("the release is available", available)
-	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
-	if err != nil || !slices.ContainsFunc(checks.Items, func(c fleet.Check) bool {
+	checks, err := c.client().CheckCluster(t.Context())
+	if err != nil || !slices.ContainsFunc(checks, func(c fleet.Check) bool {
 		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail, "expires at "+soon.UTC().Format(time.DateOnly))
 	}) {
-		t.Errorf("no warning about the expiring release list: %+v, %v", checks.Items, err)
+		t.Errorf("no warning about the expiring release list: %+v, %v", checks, err)
 	}
 	for i := range c.members {
 		c.await("every member has the binary", func() bool {
 			var got bytes.Buffer
-			return c.at(i).Download(t.Context(), path, &got) == nil && bytes.Equal(got.Bytes(), binary)
+			return c.at(i).DownloadReleaseFile(t.Context(), file.Digest, &got) == nil && bytes.Equal(got.Bytes(), binary)
 		})
 	}
 }

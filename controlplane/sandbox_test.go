@@ -15,11 +15,8 @@ import (
 	ll "github.com/landlock-lsm/go-landlock/landlock/syscall"
 
 	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/releases"
 	"github.com/edgefleet/edgefleet/controlplane/state"
-	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
@@ -76,11 +73,11 @@ func reportSandbox(t *testing.T) {
 	})
 	err := releases.NewEdgenode(releases.EdgenodeOptions{Path: binary, State: state.New()}).CheckRuleset(t.Context(), []byte("rules"))
 	t.Logf("KEK readable: %t (%v)", err == nil, err)
-	checks, err := client.Get[apiv1.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
+	checks, err := c.client().CheckCluster(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, check := range checks.Items {
+	for _, check := range checks {
 		t.Logf("%s: %s: %s", check.Name, check.State, check.Detail)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // apiTimeout is short so that a killed or paused member does not stall a step.
@@ -85,13 +86,8 @@ func requireSecret(secret string, err error) error {
 func retryUnavailable[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	for {
 		v, err := call()
-		if !errors.Is(err, fleet.ErrUnavailable) {
+		if !errors.Is(err, fleet.ErrUnavailable) || !retry.Sleep(ctx, 200*time.Millisecond) {
 			return v, err
-		}
-		select {
-		case <-ctx.Done():
-			return v, err
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

@@ -2,25 +2,22 @@ package e2e_test
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -119,26 +116,19 @@ func (g *portProxy) forward(l net.Listener, in net.Conn) {
 // runningEdge is a running supervisor and its worker.
 type runningEdge struct {
 	*edge
-	cmd *exec.Cmd
-	log *buffer
+	process *localfleet.Process
+	log     *buffer
 }
 
 func (e *runningEdge) start(token string) {
 	e.t.Helper()
-	e.cmd = program("edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())
-	e.cmd.Stdout, e.cmd.Stderr = e.log, e.log
-	if err := e.cmd.Start(); err != nil {
-		e.t.Fatal(err)
-	}
+	e.process = e.spawn(token, e.log)
 }
 
 func (e *runningEdge) stop() {
 	e.t.Helper()
-	if err := e.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		e.t.Error(err)
-	}
-	waitExit(e.t, e.cmd, syscall.SIGKILL, 30*time.Second)
-	if code := e.cmd.ProcessState.ExitCode(); code != 0 || e.t.Failed() {
+	terminate(e.t, e.process, 30*time.Second)
+	if code := e.process.ExitCode(); code != 0 || e.t.Failed() {
 		e.t.Errorf("node %s exited with code %d:\n%s", e.id, code, e.log)
 	}
 }
@@ -146,29 +136,12 @@ func (e *runningEdge) stop() {
 // kill sends SIGKILL to the supervisor and the worker.
 func (e *runningEdge) kill(t *testing.T) {
 	t.Helper()
-	pids := []int{e.cmd.Process.Pid}
-	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pids[0]))
-	if err != nil {
+	if children := e.process.Children(); len(children) != 1 {
+		t.Fatalf("supervisor has children %v, want one worker", children)
+	}
+	if err := e.process.KillTree(); err != nil {
 		t.Fatal(err)
 	}
-	for _, f := range files {
-		for child := range strings.FieldsSeq(string(read(t, f))) {
-			pid, err := strconv.Atoi(child)
-			if err != nil {
-				t.Fatal(err)
-			}
-			pids = append(pids, pid)
-		}
-	}
-	if len(pids) != 2 {
-		t.Fatalf("processes %v; want supervisor and worker", pids)
-	}
-	for _, pid := range pids {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			t.Fatal(err)
-		}
-	}
-	_ = e.cmd.Wait() // always fails after SIGKILL
 }
 
 // series returns the current samples from an admin listener, keyed by metric name and sorted labels.

@@ -2,14 +2,15 @@ package e2e_test
 
 import (
 	"encoding/json"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -25,18 +26,19 @@ func supervise(t *testing.T, m *member) *service {
 	s := &service{member: m}
 	m.log = &buffer{}
 	start := func() {
-		m.cmd = program("controlplane", nil, "run", "--config", m.file())
-		m.cmd.Stdout, m.cmd.Stderr = m.log, m.log
-		if err := m.cmd.Start(); err != nil {
+		p, err := localfleet.Start(program("controlplane", nil, m.log, "run", "--config", m.file()))
+		if err != nil {
 			t.Error(err)
+			return
 		}
+		m.process = &memberProcess{Process: p}
 	}
 	start()
 	done, stopping := make(chan struct{}), false
 	go func() {
 		defer close(done)
 		for {
-			err := m.cmd.Wait()
+			err := m.process.Wait()
 			s.mu.Lock()
 			if stopping {
 				if err != nil {
@@ -53,7 +55,7 @@ func supervise(t *testing.T, m *member) *service {
 	t.Cleanup(func() {
 		s.mu.Lock()
 		stopping = true
-		err := m.cmd.Process.Signal(os.Interrupt)
+		err := m.process.Signal(syscall.SIGINT)
 		s.mu.Unlock()
 		if err != nil {
 			t.Error(err)

@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -32,10 +32,9 @@ const fleetTimeout = 2 * time.Minute
 // devFleet is a fleet started by devfleet: members, nodes, an ACME CA, customer DNS and an origin.
 type devFleet struct {
 	devfleet.Ready
-	dir  string
-	cmd  *exec.Cmd
-	out  *buffer
-	done chan error
+	dir     string
+	process *localfleet.Process
+	out     *buffer
 }
 
 // shared is the fleet for tests that only add to it. The first such test starts it, and TestMain stops it.
@@ -70,7 +69,7 @@ func stopShared() error {
 }
 
 func startFleet(home string, args ...string) (*devFleet, error) {
-	f := &devFleet{dir: filepath.Join(home, "fleet"), out: &buffer{}, done: make(chan error, 1)}
+	f := &devFleet{dir: filepath.Join(home, "fleet"), out: &buffer{}}
 	if err := os.Mkdir(home, 0o700); err != nil {
 		return nil, err
 	}
@@ -80,43 +79,32 @@ func startFleet(home string, args ...string) (*devFleet, error) {
 	}
 	ready := filepath.Join(home, "ready.json")
 	args = append([]string{"up", "--short", "--dir", f.dir, "--ready-file", ready, "--address-block", block}, args...)
-	f.cmd = program("devfleet", nil, args...)
-	f.cmd.Stdout, f.cmd.Stderr = f.out, f.out
-	if err := f.cmd.Start(); err != nil {
+	if f.process, err = localfleet.Start(program("devfleet", nil, f.out, args...)); err != nil {
 		return nil, err
 	}
-	go func() { f.done <- f.cmd.Wait() }()
-	ctx, cancel := context.WithTimeout(context.Background(), fleetTimeout)
-	defer cancel()
-	for {
-		b, err := os.ReadFile(ready)
-		if err == nil {
-			return f, json.Unmarshal(b, &f.Ready)
-		}
-		if ctx.Err() != nil || strings.Contains(f.out.String(), "✗") {
-			return nil, errors.Join(fmt.Errorf("fleet failed to start:\n%s", f.out), f.stop())
-		}
-		select {
-		case err := <-f.done:
-			return nil, fmt.Errorf("devfleet exited: %w\n%s", err, f.out)
-		case <-time.After(50 * time.Millisecond):
-		}
+	var b []byte
+	testenv.Poller{Timeout: fleetTimeout, Interval: 50 * time.Millisecond}.Poll(func() bool {
+		b, err = os.ReadFile(ready)
+		return err == nil || !f.process.Running() || strings.Contains(f.out.String(), "✗")
+	})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("fleet failed to start:\n%s", f.out), f.stop())
 	}
+	return f, json.Unmarshal(b, &f.Ready)
 }
 
 func (f *devFleet) stop() error {
-	if err := f.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := f.process.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	select {
-	case err := <-f.done:
-		if err != nil {
-			return fmt.Errorf("devfleet exited: %w\n%s", err, f.out)
-		}
-		return nil
-	case <-time.After(waitTimeout):
-		return errors.Join(fmt.Errorf("devfleet did not stop:\n%s", f.out), f.cmd.Process.Kill(), <-f.done)
+	if !f.process.WaitTimeout(waitTimeout) {
+		f.process.Kill()
+		return fmt.Errorf("devfleet did not stop:\n%s", f.out)
 	}
+	if err := f.process.Wait(); err != nil {
+		return fmt.Errorf("devfleet exited: %w\n%s", err, f.out)
+	}
+	return nil
 }
 
 // operator and tenant return API clients for those roles.

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -122,18 +121,7 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 	c := newCluster(t)
 	token := c.must("node", "join-token")
 	first := newEdge(t, "n1", c.member)
-	cmd := program("edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", first.file())
-	log := &buffer{}
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-			t.Error(err)
-		}
-		waitExit(t, cmd, syscall.SIGKILL, 30*time.Second)
-	})
+	first.start(token)
 	eventually(t, "n1 is up", func() bool {
 		n, err := client.Get[fleet.Node](t.Context(), c.client(), "/v1/nodes/n1", nil)
 		return err == nil && n.Observed.State == fleet.NodeUp

@@ -267,7 +267,7 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 	})
 	m3 := join("m3", first)
 	eventually(t, "m3 exits", func() bool { return !m3.running() })
-	if err := m3.cmd.Wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") || !strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
+	if err := m3.wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") || !strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
 		t.Errorf("m3 exited with %v: %s", err, m3.log)
 	}
 	if r := m1.fleetctl("cluster", "kek", "rotate"); r.code != fleet.ExitConflict {

@@ -5,14 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/prometheus/procfs"
+
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -60,12 +63,16 @@ func compile(ctx context.Context, dir string, args ...string) error {
 
 // running lists the live processes of the binaries under test.
 func running() []string {
-	links, _ := filepath.Glob("/proc/[0-9]*/exe") // the pattern is valid
+	return describeProcesses(localfleet.FindProcesses(func(p procfs.Proc) bool {
+		exe, err := p.Executable()
+		return err == nil && strings.HasPrefix(exe, binaries+"/")
+	}))
+}
+
+func describeProcesses(processes []procfs.ProcStat) []string {
 	var out []string
-	for _, link := range links {
-		if exe, err := os.Readlink(link); err == nil && strings.HasPrefix(exe, binaries+"/") {
-			out = append(out, filepath.Base(filepath.Dir(link))+" "+filepath.Base(exe))
-		}
+	for _, p := range processes {
+		out = append(out, fmt.Sprintf("%d %s", p.PID, p.Comm))
 	}
 	return out
 }
@@ -76,43 +83,56 @@ type result struct {
 	stdout, stderr string
 }
 
-// program returns a command for a binary under test, with a minimal environment plus env. The process dies with the
-// test.
-func program(name string, env []string, args ...string) *exec.Cmd {
-	cmd := exec.Command(filepath.Join(binaries, name), args...)
-	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "FLEETCTL_CONFIG=/nonexistent/config.yaml"}, env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	return cmd
+// program returns a command for a binary under test, with a minimal environment plus env. out receives its output.
+func program(name string, env []string, out io.Writer, args ...string) localfleet.Command {
+	env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "FLEETCTL_CONFIG=/nonexistent/config.yaml"}, env...)
+	return localfleet.Command{
+		Name: name + " " + strings.Join(args, " "), Path: filepath.Join(binaries, name), Args: args,
+		Env: env, CleanEnv: true, Output: out,
+	}
+}
+
+// spawn starts a process or fails the test.
+func spawn(t *testing.T, c localfleet.Command) *localfleet.Process {
+	t.Helper()
+	p, err := localfleet.Start(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
 }
 
 // run runs a binary to completion. It fails the test on a timeout.
 func run(t *testing.T, name string, env []string, args ...string) result {
 	t.Helper()
-	cmd := program(name, env, args...)
 	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	waitExit(t, cmd, syscall.SIGKILL, waitTimeout)
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	c := program(name, env, &stderr, args...)
+	c.Stdout = &stdout
+	p := spawn(t, c)
+	waitExit(t, p, syscall.SIGKILL, waitTimeout)
+	return result{p.ExitCode(), stdout.String(), stderr.String()}
 }
 
-// waitExit waits for cmd to exit. After timeout it fails the test and sends sig to the process group.
-func waitExit(t *testing.T, cmd *exec.Cmd, sig syscall.Signal, timeout time.Duration) {
+// waitExit waits for p to exit. After timeout it fails the test and sends sig to the process group.
+func waitExit(t *testing.T, p *localfleet.Process, sig syscall.Signal, timeout time.Duration) {
 	t.Helper()
-	done := make(chan error, 1)
-	go func() { done <- cmd.Wait() }()
-	select {
-	case <-done:
+	if p.WaitTimeout(timeout) {
 		return
-	case <-time.After(timeout):
-		t.Errorf("%s %v did not exit", filepath.Base(cmd.Path), cmd.Args[1:])
 	}
-	if err := syscall.Kill(-cmd.Process.Pid, sig); err != nil {
+	t.Errorf("%s did not exit", p.Name)
+	if err := syscall.Kill(-p.PID(), sig); err != nil {
 		t.Error(err)
 	}
-	<-done
+	<-p.Exited()
+}
+
+// terminate sends SIGTERM and waits for p to exit. After timeout it fails the test and kills the process group.
+func terminate(t *testing.T, p *localfleet.Process, timeout time.Duration) {
+	t.Helper()
+	if err := p.Signal(syscall.SIGTERM); err != nil {
+		t.Error(err)
+	}
+	waitExit(t, p, syscall.SIGKILL, timeout)
 }
 
 // expectError checks the exit code, and that the error message is one line containing all of the words.

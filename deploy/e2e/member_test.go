@@ -2,23 +2,23 @@ package e2e_test
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/goccy/go-yaml"
+
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -34,8 +34,15 @@ type member struct {
 	resolver string
 	// environ holds extra environment variables for the running member.
 	environ []string
-	cmd     *exec.Cmd
+	process *memberProcess
 	log     *buffer
+}
+
+// memberProcess is one run of a member. Copies of the member share it.
+type memberProcess struct {
+	*localfleet.Process
+	// waited is set once the test has accounted for the exit.
+	waited bool
 }
 
 // buffer is a bytes.Buffer that is safe for concurrent use.
@@ -65,7 +72,7 @@ func newMember(t *testing.T, id string) *member {
 	return m
 }
 
-func (m *member) at(port int) string   { return fmt.Sprintf("%s:%d", m.ip, port) }
+func (m *member) at(port int) string   { return localfleet.HostPort(m.ip, port) }
 func (m *member) data() string         { return filepath.Join(m.dir, "data") }
 func (m *member) file() string         { return filepath.Join(m.dir, "controlplane.yaml") }
 func (m *member) path(p string) string { return filepath.Join(m.data(), p) }
@@ -73,26 +80,22 @@ func (m *member) path(p string) string { return filepath.Join(m.data(), p) }
 // configure writes the configuration file. Each line replaces or adds a setting, and an empty value removes it.
 func (m *member) configure(lines ...string) {
 	m.t.Helper()
-	edgenode := filepath.Join(binaries, "edgenode")
-	if race {
-		edgenode = "" // loading the managed rules takes 30 s under the race detector
+	c := localfleet.NewMemberConfig(m.id, m.ip, "edge.example", m.data(), m.kek)
+	c.Resolvers, c.LogLevel, c.Edgenode = []string{m.resolver}, "warn", filepath.Join(binaries, "edgenode")
+	if race { // loading the managed rules takes 30 s under the race detector
+		lines = append([]string{`edgenode: ""`}, lines...)
 	}
-	text := fmt.Sprintf(`data_dir: %s
-member: %s
-cluster_zone: edge.example
-advertise: %s
-api_listen: %[3]s:8440
-raft_listen: %[3]s:8441
-nats_listen: %[3]s:8442
-nats_route_listen: %[3]s:8443
-dns_listen: %[3]s:8053
-admin_listen: %[3]s:8444
-kek_file: %[4]s
-resolvers: ["%[5]s"]
-log_level: warn
-edgenode: "%[6]s"
-`, m.data(), m.id, m.ip, m.kek, m.resolver, edgenode)
-	write(m.t, m.file(), edit(text, lines))
+	writeConfig(m.t, m.file(), c, lines)
+}
+
+// writeConfig writes a configuration file and applies edit to it.
+func writeConfig[C localfleet.MemberConfig | localfleet.NodeConfig](t *testing.T, path string, config C, lines []string) {
+	t.Helper()
+	text, err := yaml.Marshal(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, path, edit(string(text), lines))
 }
 
 // edit replaces or adds the settings in lines.
@@ -168,36 +171,38 @@ func (m *member) start() {
 	})
 }
 
+func (m *member) runCommand() localfleet.Command {
+	return program(m.program(), m.environ, m.log, "run", "--config", m.file())
+}
+
 func (m *member) launch() {
 	m.t.Helper()
 	m.log = &buffer{}
-	m.cmd = program(m.program(), m.environ, "run", "--config", m.file())
-	m.cmd.Stdout, m.cmd.Stderr = m.log, m.log
-	if err := m.cmd.Start(); err != nil {
-		m.t.Fatal(err)
-	}
+	m.process = &memberProcess{Process: spawn(m.t, m.runCommand())}
 	m.t.Cleanup(m.stop)
 }
 
-// running reports whether the process exists and is not a zombie.
-func (m *member) running() bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", m.cmd.Process.Pid))
-	_, after, _ := strings.Cut(string(stat), ") ")
-	return err == nil && !strings.HasPrefix(after, "Z")
+// running reports whether the member's process has been started and has not exited.
+func (m *member) running() bool { return m.process != nil && m.process.Running() }
+
+// wait waits for an exit that the test expects, and returns its error.
+func (m *member) wait() error {
+	m.process.waited = true
+	return m.process.Wait()
 }
+
+// launched reports whether the member is supposed to be running: it was launched, and not stopped or waited for since.
+func (m *member) launched() bool { return m.process != nil && !m.process.waited }
 
 // stop stops the member gracefully, or kills it after a timeout.
 func (m *member) stop() {
 	m.t.Helper()
-	if m.cmd == nil || m.cmd.ProcessState != nil {
+	if !m.launched() {
 		return
 	}
-	if err := m.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		m.t.Error(err)
-	}
-	waitExit(m.t, m.cmd, syscall.SIGKILL, 20*time.Second)
-	if m.cmd.ProcessState.ExitCode() != 0 {
-		m.t.Errorf("member %s exited with %s: %s", m.id, m.cmd.ProcessState, m.log)
+	terminate(m.t, m.process.Process, 20*time.Second)
+	if err := m.wait(); err != nil {
+		m.t.Errorf("member %s exited with %v: %s", m.id, err, m.log)
 	}
 }
 

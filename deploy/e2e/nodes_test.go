@@ -8,10 +8,8 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -20,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/backup"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
@@ -27,29 +26,20 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
+// spawn starts the supervisor. The caller must stop it.
+func (e *edge) spawn(token string, log *buffer) *localfleet.Process {
+	e.t.Helper()
+	return spawn(e.t, program("edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, log, "run", "--config", e.file()))
+}
+
 // start runs the supervisor until stop is called or the test ends.
 func (e *edge) start(token string) (log *buffer, stop func()) {
 	e.t.Helper()
-	cmd := program("edgesupervisor", []string{"EDGEFLEET_JOIN_TOKEN=" + token}, "run", "--config", e.file())
 	log = &buffer{}
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		e.t.Fatal(err)
-	}
-	stop = func() { interrupt(e.t, cmd) }
+	p := e.spawn(token, log)
+	stop = func() { terminate(e.t, p, 30*time.Second) }
 	e.t.Cleanup(stop)
 	return log, stop
-}
-
-func interrupt(t *testing.T, cmd *exec.Cmd) {
-	t.Helper()
-	if cmd.ProcessState != nil {
-		return
-	}
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		t.Error(err)
-	}
-	waitExit(t, cmd, syscall.SIGKILL, 30*time.Second)
 }
 
 // n1 returns node n1, or the zero value if it does not exist.
@@ -263,16 +253,9 @@ func (e *edge) file() string       { return filepath.Join(e.dir, "edge.yaml") }
 // configure writes the configuration file; see member.configure.
 func (e *edge) configure(lines ...string) {
 	e.t.Helper()
-	text := fmt.Sprintf(`data_dir: %s/data
-node: %s
-addresses: [%s]
-https_listen: %[3]s:8443
-http_listen: %[3]s:8080
-admin_listen: %[3]s:9180
-control_plane: ["%[4]s"]
-dns_drain_delay: 0s
-`, e.dir, e.id, e.ip, e.members[0])
-	write(e.t, e.file(), edit(text, lines))
+	c := localfleet.NewNodeConfig(e.id, e.ip, filepath.Join(e.dir, "data"), e.members[:1])
+	c.Admin = e.at(9180)
+	writeConfig(e.t, e.file(), c, lines)
 }
 
 // run runs the supervisor and expects it to exit.

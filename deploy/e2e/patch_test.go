@@ -3,13 +3,13 @@ package e2e_test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/patch/patchtest"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -22,10 +22,9 @@ type machine struct {
 	system *patchtest.Root
 	up     bool
 	boots  int
-	// patcher stands in for edgefleet-patch.service, and exited is closed when it exits. request is the last request
+	// patcher stands in for edgefleet-patch.service. request is the last request
 	// seen by the simulated edgefleet-patch.path.
-	patcher *exec.Cmd
-	exited  chan struct{}
+	patcher *localfleet.Process
 	request string
 }
 
@@ -102,34 +101,17 @@ func (c *machine) boot() {
 // patch starts edgefleet-patch.service.
 func (c *machine) patch() {
 	c.t.Helper()
-	c.patcher, c.exited = program("edgesupervisor", c.system.Env(), "patch", "--config", c.file()), make(chan struct{})
-	c.patcher.Stdout, c.patcher.Stderr = c.log, c.log
-	if err := c.patcher.Start(); err != nil {
-		c.t.Fatal(err)
-	}
-	go func() {
-		_ = c.patcher.Wait() // the node reports the result
-		close(c.exited)
-	}()
+	c.patcher = spawn(c.t, program("edgesupervisor", c.system.Env(), c.log, "patch", "--config", c.file()))
 }
 
 func (c *machine) patching() bool {
-	if c.patcher == nil {
-		return false
-	}
-	select {
-	case <-c.exited:
-		return false
-	default:
-		return true
-	}
+	return c.patcher != nil && c.patcher.Running()
 }
 
 // kill kills edgefleet-patch.service.
 func (c *machine) kill() {
 	if c.patching() {
-		_ = c.patcher.Process.Kill() // it may have just exited
-		<-c.exited
+		c.patcher.Kill()
 	}
 }
 

@@ -44,7 +44,7 @@ func (l *runbookEnv) members() {
 
 	r.mustRun(`fleetctl cluster remove m4 --reason "back to three" --yes`)
 	eventually(l.t, "m4 exits", func() bool { return !m4.running() })
-	if err := m4.cmd.Wait(); err == nil || !strings.Contains(m4.log.String(), "join it again with a new token") {
+	if err := m4.wait(); err == nil || !strings.Contains(m4.log.String(), "join it again with a new token") {
 		l.t.Errorf("m4 exited with %v: %s", err, m4.log)
 	}
 	l.awaitVoters(3)

@@ -54,7 +54,7 @@ func (l *runbookEnv) rejoin(r *chapterRunner, command string, m *member) {
 	l.t.Helper()
 	r.member = m
 	r.mustRun(command, "join …", "join --config "+m.file()+" --address "+l.m1.at(8440)+" --token "+l.m1.must("cluster", "join-token"), "run …", "run --config "+m.file())
-	if m.cmd == nil || m.cmd.ProcessState != nil {
+	if !m.launched() {
 		m.launch()
 	}
 }
@@ -92,10 +92,11 @@ func (l *runbookEnv) lostQuorum() {
 // kill sends SIGKILL to a member.
 func kill(t *testing.T, m *member) {
 	t.Helper()
-	if err := m.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
+	if !m.running() {
+		t.Fatalf("member %s is not running: %s", m.id, m.log)
 	}
-	_ = m.cmd.Wait() // always fails after SIGKILL
+	m.process.Kill()
+	_ = m.wait() // always fails after SIGKILL
 }
 
 func (l *runbookEnv) allMembersLost() {

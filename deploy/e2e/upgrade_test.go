@@ -77,7 +77,7 @@ func (u *upgradeCluster) await(condition string, ok func() bool) {
 	u.t.Helper()
 	eventually(u.t, condition, func() bool {
 		for _, m := range u.members {
-			if m.cmd != nil && m.cmd.ProcessState == nil && !m.running() {
+			if m.launched() && !m.running() {
 				u.t.Fatalf("member %s exited: %s", m.id, m.log)
 			}
 		}
@@ -194,10 +194,7 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	u.restoreWithCurrent()
 
 	// An old member is killed and must catch up with entries written by the new leader.
-	if err := m3.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	_ = m3.cmd.Wait() // always fails after SIGKILL
+	kill(t, m3)
 	m3.launch()
 	u.await("the member that was killed is back", func() bool { return u.voters() == len(u.members) && u.status(m3).Applied >= u.status(m2).Applied })
 

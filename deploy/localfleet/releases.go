@@ -12,6 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Releases publishes and rolls out releases to a cluster's nodes.
@@ -64,10 +65,7 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 			return err
 		}
 		// The response grows with the group, so slow down to keep polling from becoming the load.
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Duration(len(current.NodeUpdates)) * 500 * time.Microsecond):
-		}
+		retry.Sleep(ctx, time.Duration(len(current.NodeUpdates))*500*time.Microsecond)
 		if observe != nil {
 			observe(current.NodeRollout)
 		}

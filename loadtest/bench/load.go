@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Load is a closed-loop load: each worker has one operation in flight.
@@ -65,10 +67,10 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 			}
 		})
 	}
-	Pause(ctx, l.Warm)
+	retry.Sleep(ctx, l.Warm)
 	start := time.Now()
 	counting.Store(true)
-	Pause(ctx, l.For)
+	retry.Sleep(ctx, l.For)
 	counting.Store(false)
 	out := Outcome{Seconds: time.Since(start).Seconds()}
 	stop()
@@ -83,16 +85,6 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 		out.FirstError = *e
 	}
 	return out, context.Cause(ctx)
-}
-
-// Pause sleeps for d or until ctx is done.
-func Pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // Samples is a set of durations. Quantile and Max require it to be sorted.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/loadtest/bench"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -43,7 +43,7 @@ const maxQueued = 3000
 func feed(ctx context.Context, s *spool.Spool, maxUnstored uint64) (sent uint64) {
 	for ctx.Err() == nil {
 		if detected, stored, _, _ := totals(s); sent > detected+maxQueued || maxUnstored > 0 && sent > stored+maxUnstored {
-			bench.Pause(ctx, 200*time.Microsecond)
+			retry.Sleep(ctx, 200*time.Microsecond)
 			continue
 		}
 		for range 100 {

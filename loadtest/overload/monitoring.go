@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -37,7 +38,7 @@ func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
 		return err
 	}
 	shown, err := t.awaitCounts(ctx, tenantC, func(u fleet.Uninspected) bool { return u.Forwarded > 0 && notices.Load() > 0 })
-	bench.Pause(ctx, 2*time.Second) // a repeated notice would follow the node's next report
+	retry.Sleep(ctx, 2*time.Second) // a repeated notice would follow the node's next report
 	failed := got.heavy.total() - got.heavy.passed() + got.attacksA.total() - got.attacksA.passed()
 	rep.Add("monitoring: requests to C failed", float64(failed), "", report.AtMost(0), "")
 	rep.Add("monitoring: attacks on B passed", float64(got.attacksB.passed()), "", report.AtMost(0), got.attacksB.String())

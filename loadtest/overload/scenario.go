@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
@@ -171,7 +172,7 @@ func addRates(rep *report.Report, name string, t *traffic) {
 
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
 func (t *testbed) awaitCounts(ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
-	for start := time.Now(); ; bench.Pause(ctx, 200*time.Millisecond) {
+	for start := time.Now(); ; retry.Sleep(ctx, 200*time.Millisecond) {
 		host, err := client.Get[apiv1.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
 		if err != nil {
 			return counts, fmt.Errorf("read host %s: %w", c.Host, err)

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 )
@@ -157,7 +158,7 @@ func sendTraffic(ctx context.Context, a, b loadgen.Site, connections int, period
 		// An open loop: a slow response does not delay the next request.
 		wg.Go(func() {
 			for at := light.interval; at <= period && ctx.Err() == nil; at += light.interval {
-				bench.Pause(ctx, time.Until(start.Add(at)))
+				retry.Sleep(ctx, time.Until(start.Add(at)))
 				wg.Go(func() { light.tally.send(ctx, c, "https://"+light.site.Host+light.path, nil) })
 			}
 		})

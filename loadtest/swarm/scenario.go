@@ -25,6 +25,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -172,7 +173,7 @@ func startNodes(ctx context.Context, e *bench.Env, m *localfleet.Members, n int)
 	var supervisors []*supervisor
 	e.Logf("starting sessions")
 	for _, s := range all {
-		bench.Pause(ctx, arrival)
+		retry.Sleep(ctx, arrival)
 		h := byNode[s.Node]
 		h.keys = s.ManifestKeys
 		supervisors = append(supervisors, h)

@@ -12,6 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/loadgen"
 	"github.com/edgefleet/edgefleet/loadtest/report"
@@ -69,7 +70,7 @@ func (p part) run(ctx context.Context, e *bench.Env, rep *report.Report, name st
 	}
 	e.Logf("starting traffic")
 	traffic := loadgen.Start(ctx, site)
-	bench.Pause(ctx, bench.Pick(e, baselineTime, baselineTime/2, time.Second))
+	retry.Sleep(ctx, bench.Pick(e, baselineTime, baselineTime/2, time.Second))
 	before := traffic.Take()
 	start := time.Now()
 	upgrades, err := releases(ctx, e, f, cmp.Or(e.Upgrades, p.upgrades))

@@ -16,8 +16,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,6 +25,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
+	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
@@ -74,43 +73,38 @@ func startFleet() (*edge, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(context.Background())
 	readyFile := filepath.Join(workDir, "ready.json")
-	cmd := exec.CommandContext(ctx, filepath.Join(workDir, "devfleet"), "up", "--short", "--members", "1", "--nodes", "1",
-		"--dir", filepath.Join(workDir, "fleet"), "--ready-file", readyFile, "--address-block", block)
-	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
-	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, timeout
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	exited := make(chan struct{})
-	var exitErr error
-	go func() {
-		runtime.LockOSThread() // Pdeathsig is sent when the starting thread exits
-		defer close(exited)
-		exitErr = cmd.Run()
-	}()
+	p, err := localfleet.Start(localfleet.Command{
+		Name: "devfleet", Path: filepath.Join(workDir, "devfleet"), LogFile: filepath.Join(workDir, "devfleet.log"),
+		Args: []string{
+			"up", "--short", "--members", "1", "--nodes", "1",
+			"--dir", filepath.Join(workDir, "fleet"), "--ready-file", readyFile, "--address-block", block,
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
 	stopFleet = func() error {
-		cancel()
-		<-exited
-		if !errors.Is(exitErr, context.Canceled) {
-			return errors.Join(exitErr, fmt.Errorf("devfleet did not stop cleanly:\n%s", &out))
+		defer p.Kill()
+		if p.Alive() != nil || p.Signal(syscall.SIGTERM) != nil || !p.WaitTimeout(timeout) || p.Wait() != nil {
+			return fmt.Errorf("devfleet did not stop cleanly; %s", p.Tail())
 		}
 		return nil
 	}
-	for deadline := time.After(timeout); ; {
-		e := &edge{}
-		if b, err := os.ReadFile(readyFile); err == nil && json.Unmarshal(b, &e.Ready) == nil {
-			e.address = net.JoinHostPort(e.Edges[0].Address, strconv.Itoa(e.Edges[0].HTTPSPort))
-			return e, nil
-		}
-		select {
-		case <-exited:
-			return nil, errors.New("devfleet exited; its output follows the tests")
-		case <-deadline:
-			return nil, errors.New("devfleet is not ready; its output follows the tests")
-		case <-time.After(50 * time.Millisecond):
-		}
+	var b []byte
+	testenv.Poller{Timeout: timeout, Interval: 50 * time.Millisecond}.Poll(func() bool {
+		b, err = os.ReadFile(readyFile)
+		return err == nil || !p.Running()
+	})
+	if err != nil {
+		return nil, fmt.Errorf("devfleet is not ready; %s", p.Tail())
 	}
+	e := &edge{}
+	if err := json.Unmarshal(b, &e.Ready); err != nil {
+		return nil, err
+	}
+	e.address = localfleet.HostPort(e.Edges[0].Address, e.Edges[0].HTTPSPort)
+	return e, nil
 }
 
 // useFleet returns the shared fleet, which the first caller starts.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
 // Releaser publishes releases as the only signer, using a key stored in Dir.
@@ -103,10 +104,8 @@ func (r Releaser) waitReplicated(ctx context.Context, version string) error {
 		if err != nil || status.Available {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, 100*time.Millisecond) {
 			return context.Cause(ctx)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -35,6 +35,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -232,16 +233,11 @@ func fetch(t *testing.T, client *http.Client, url string) (int, string, error) {
 // waitServing waits until the worker serves the site.
 func (r *testWorker) waitServing() {
 	r.t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
-	for {
-		if status, body, err := r.get("/hello"); err == nil && status == http.StatusOK && body == "origin saw /hello" {
-			return
-		}
-		if time.Now().After(deadline) {
-			r.t.Fatal("timed out waiting for the worker to serve the site")
-		}
-		<-time.After(50 * time.Millisecond)
-	}
+	poller := testenv.Poller{Timeout: 30 * time.Second, Interval: 50 * time.Millisecond}
+	poller.Eventually(r.t, "the worker serves the site", func() bool {
+		status, body, err := r.get("/hello")
+		return err == nil && status == http.StatusOK && body == "origin saw /hello"
+	})
 }
 
 func TestWorker_ServesLastKnownGoodAfterRestart(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 func text(s string) func(io.Writer) error {
@@ -78,16 +79,9 @@ func TestBinaries_SyncsWithReleaseList(t *testing.T) {
 		"1.0.0": []byte(`{"version":"1.0.0","binaries":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
 	}}})
 	tx.Commit()
-	deadline := time.NewTimer(30 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !p.Has(d) || exists(p, old) {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("listed file present = %v, unlisted file present = %v, want true and false", p.Has(d), exists(p, old))
-		}
+	poller := testenv.Poller{Timeout: 30 * time.Second, Interval: 5 * time.Millisecond}
+	if !poller.Poll(func() bool { return p.Has(d) && !exists(p, old) }) {
+		t.Fatalf("listed file present = %v, unlisted file present = %v, want true and false", p.Has(d), exists(p, old))
 	}
 	if !p.Has(fresh) {
 		t.Error("a recently uploaded file was deleted")

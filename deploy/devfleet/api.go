@@ -5,9 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
-	"net/url"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
@@ -36,12 +34,12 @@ func newAPI(addrs []string, ca []byte, token string) (*api, error) {
 }
 
 func (a *api) cluster(ctx context.Context) (apiv1.ClusterStatus, error) {
-	return client.Get[apiv1.ClusterStatus](ctx, a.client, "/v1/cluster", nil)
+	return a.client.GetCluster(ctx, client.ClusterOptions{})
 }
 
 func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error) {
 	t, err := retryUnavailable(ctx, func() (apiv1.JoinTokenCreated, error) {
-		t, err := client.Post[apiv1.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: kind})
+		t, err := a.client.CreateJoinToken(ctx, apiv1.JoinTokenCreate{Kind: kind})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
@@ -50,23 +48,23 @@ func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error
 // setBake sets how long the canary node runs a tenant's change before it is promoted.
 func (a *api) setBake(ctx context.Context, seconds int) error {
 	_, err := retryUnavailable(ctx, func() (any, error) {
-		return nil, a.client.Do(ctx, http.MethodPost, "/v1/groups/"+string(fleet.DefaultGroup)+"/canary", nil, apiv1.CanarySet{BakeSeconds: seconds}, nil)
+		return a.client.SetCanaryPolicy(ctx, fleet.DefaultGroup, apiv1.CanarySet{BakeSeconds: seconds})
 	})
 	return err
 }
 
-func (a *api) nodes(ctx context.Context) ([]fleet.Node, error) {
-	return client.All[fleet.Node](ctx, a.client, "/v1/nodes", nil)
+func (a *api) nodes(ctx context.Context) ([]apiv1.NodeView, error) {
+	return a.client.ListNodes(ctx, client.NodeFilter{})
 }
 
 // addTenant creates a tenant that may use loopback origins and returns a token scoped to it.
 func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) {
 	in := apiv1.TenantCreate{ID: id, Name: "Demo shop", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) { return client.Post[fleet.Tenant](ctx, a.client, "/v1/tenants", in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
+	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) { return a.client.CreateTenant(ctx, in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
 		return "", err
 	}
 	t, err := retryUnavailable(ctx, func() (apiv1.TokenCreated, error) {
-		t, err := client.Post[apiv1.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), apiv1.TokenCreate{Comment: "devfleet"})
+		t, err := a.client.CreateToken(ctx, id, apiv1.TokenCreate{Comment: "devfleet"})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
@@ -92,12 +90,10 @@ func retryUnavailable[T any](ctx context.Context, call func() (T, error)) (T, er
 	}
 }
 
-func tenantPath(t fleet.TenantID, rest string) string { return "/v1/tenants/" + string(t) + "/" + rest }
-
 func (a *api) addHost(ctx context.Context, t fleet.TenantID, name fleet.HostName, origin string) ([]fleet.Record, error) {
 	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
 	h, err := retryUnavailable(ctx, func() (apiv1.HostView, error) {
-		return client.Post[apiv1.HostView](ctx, a.client, tenantPath(t, "hosts"), in)
+		return a.client.CreateHost(ctx, t, in)
 	})
 	if errors.Is(err, fleet.ErrConflict) { // an earlier attempt with an unknown outcome created it
 		h, err = a.host(ctx, t, name)
@@ -106,12 +102,12 @@ func (a *api) addHost(ctx context.Context, t fleet.TenantID, name fleet.HostName
 }
 
 func (a *api) host(ctx context.Context, t fleet.TenantID, name fleet.HostName) (apiv1.HostView, error) {
-	return client.Get[apiv1.HostView](ctx, a.client, tenantPath(t, "hosts/"+string(name)), nil)
+	return a.client.GetHost(ctx, t, name)
 }
 
 func (a *api) setMode(ctx context.Context, t fleet.TenantID, name fleet.HostName, m fleet.Mode) error {
 	_, err := retryUnavailable(ctx, func() (any, error) {
-		return nil, a.client.Do(ctx, http.MethodPatch, tenantPath(t, "hosts/"+string(name)), nil, apiv1.HostUpdate{Mode: &m}, nil, client.IfMatchAny())
+		return a.client.UpdateHost(ctx, t, name, apiv1.HostUpdate{Mode: &m}, client.IfMatchAny())
 	})
 	return err
 }
@@ -119,14 +115,22 @@ func (a *api) setMode(ctx context.Context, t fleet.TenantID, name fleet.HostName
 // addRule adds a rule that blocks requests matching pattern.
 func (a *api) addRule(ctx context.Context, t fleet.TenantID, pattern, comment string) error {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom, Comment: comment}
-	return a.client.Do(ctx, http.MethodPost, tenantPath(t, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil)
+	_, err := a.client.CreateRule(ctx, t, apiv1.RuleCreate{Spec: spec})
+	return err
 }
 
 func (a *api) rulesetStatus(ctx context.Context, t fleet.TenantID) (apiv1.RulesetStatus, error) {
-	return client.Get[apiv1.RulesetStatus](ctx, a.client, tenantPath(t, "ruleset/status"), nil)
+	return a.client.GetRulesetStatus(ctx, t, client.RulesetStatusOptions{})
 }
 
 // events returns all of the tenant's events as raw JSON.
 func (a *api) events(ctx context.Context, t fleet.TenantID) ([]json.RawMessage, error) {
-	return client.All[json.RawMessage](ctx, a.client, tenantPath(t, "events"), url.Values{"limit": {"100"}})
+	var raw []json.RawMessage
+	var decodeErr error
+	_, err := a.client.ListEvents(ctx, t, client.EventFilter{}, client.OnResponse(func(body []byte) {
+		var page apiv1.Page[json.RawMessage]
+		decodeErr = errors.Join(decodeErr, json.Unmarshal(body, &page))
+		raw = append(raw, page.Items...)
+	}))
+	return raw, errors.Join(err, decodeErr)
 }

@@ -90,7 +90,8 @@ func startFleet(home string, args ...string) (*devFleet, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("fleet failed to start:\n%s", f.out), f.stop())
 	}
-	return f, json.Unmarshal(b, &f.Ready)
+	err = json.Unmarshal(b, &f.Ready)
+	return f, err
 }
 
 func (f *devFleet) stop() error {

@@ -167,7 +167,7 @@ func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	for _, id := range ids {
 		g.Go(func() error {
 			return retryCall(ctx, func(ctx context.Context) error {
-				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", apiv1.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
+				_, err := f.Client.CreateTenant(ctx, apiv1.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
 				return err
 			})
 		})
@@ -191,15 +191,14 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 	for i := range cs {
 		c := &cs[i]
 		g.Go(func() error {
-			path := "/v1/tenants/" + string(c.Tenant) + "/hosts"
 			if err := retryCall(ctx, func(ctx context.Context) error {
-				_, err := client.Post[apiv1.HostView](ctx, f.Client, path, apiv1.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
+				_, err := f.Client.CreateHost(ctx, c.Tenant, apiv1.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
 				return err
 			}); err != nil {
 				return fmt.Errorf("add %s: %w", c.Host, err)
 			}
 			return retryCall(ctx, func(ctx context.Context) error {
-				h, err := client.Get[apiv1.HostView](ctx, f.Client, path+"/"+string(c.Host), nil)
+				h, err := f.Client.GetHost(ctx, c.Tenant, c.Host)
 				c.Records = h.Records
 				return err
 			})

@@ -193,7 +193,7 @@ func (c *Members) Join(ctx context.Context, name string) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+	token, err := cl.CreateJoinToken(ctx, apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}
@@ -258,7 +258,7 @@ func (c *Members) Status(ctx context.Context) (apiv1.ClusterStatus, error) {
 	if err != nil {
 		return apiv1.ClusterStatus{}, err
 	}
-	return client.Get[apiv1.ClusterStatus](ctx, cl, "/v1/cluster", nil)
+	return cl.GetCluster(ctx, client.ClusterOptions{})
 }
 
 // WaitCaughtUp waits until all members are voters and have applied the leader's current index.
@@ -298,7 +298,7 @@ func (m *Member) status(ctx context.Context) (apiv1.ClusterStatus, error) {
 	if err != nil {
 		return apiv1.ClusterStatus{}, err
 	}
-	return client.Get[apiv1.ClusterStatus](ctx, cl, "/v1/cluster", nil)
+	return cl.GetCluster(ctx, client.ClusterOptions{})
 }
 
 // Leader waits for a leader and returns it.

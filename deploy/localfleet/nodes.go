@@ -111,7 +111,7 @@ func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
 		out = append(out, node)
 	}
 	return out, Until(ctx, startTimeout, 50*time.Millisecond, func(ctx context.Context) error {
-		all, err := client.All[fleet.Node](ctx, cl, "/v1/nodes", nil)
+		all, err := cl.ListNodes(ctx, client.NodeFilter{})
 		if err != nil {
 			return err
 		}
@@ -145,7 +145,7 @@ func (c *Members) WaitConverged(ctx context.Context, n int) error {
 	var last string
 	since := time.Now()
 	return Until(ctx, startTimeout, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2), func(ctx context.Context) error {
-		all, err := client.All[fleet.Node](ctx, cl, "/v1/nodes", nil)
+		all, err := cl.ListNodes(ctx, client.NodeFilter{})
 		if err != nil {
 			return err
 		}
@@ -184,7 +184,7 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
+	token, err := cl.CreateJoinToken(ctx, apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/retry"
@@ -43,7 +42,7 @@ func (r *Releases) SetPolicy(ctx context.Context, p fleet.RolloutPolicy) error {
 	if err != nil {
 		return err
 	}
-	_, err = client.Post[fleet.RolloutPolicy](ctx, cl, "/v1/groups/"+string(fleet.DefaultGroup)+"/updates", p)
+	_, err = cl.SetRolloutPolicy(ctx, fleet.DefaultGroup, p)
 	return err
 }
 
@@ -56,12 +55,12 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 	if err != nil {
 		return current, err
 	}
-	started, err := client.Post[fleet.NodeRollout](ctx, cl, "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
+	started, err := cl.StartRollout(ctx, apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
 	if err != nil {
 		return current, fmt.Errorf("start rollout of %s: %w", version, err)
 	}
 	err = Until(ctx, timeout, 20*time.Millisecond, func(ctx context.Context) error {
-		if current, err = client.Get[apiv1.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
+		if current, err = cl.GetRollout(ctx, string(started.ID)); err != nil {
 			return err
 		}
 		// The response grows with the group, so slow down to keep polling from becoming the load.

@@ -92,11 +92,11 @@ func simulate(ctx context.Context, cl *client.Client, heartbeat time.Duration, d
 	if err != nil {
 		return nil, err
 	}
-	token, err := client.Post[apiv1.JoinTokenCreated](ctx, cl, "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
+	token, err := cl.CreateJoinToken(ctx, apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}
-	resp, err := client.Post[fleet.EnrollResponse](ctx, cl, "/v1/edge/enroll", fleet.EnrollRequest{
+	resp, err := cl.Internal().EnrollNode(ctx, fleet.EnrollRequest{
 		Token: token.Secret, Node: fleet.NodeID(fmt.Sprintf("s%d", i)), CSR: string(csr), HPKE: keys.HPKEPublic,
 		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{127, 250, byte(i >> 8), byte(i)})}, Sent: time.Now(),
 	})

@@ -207,5 +207,6 @@ func (c *etcdCluster) status(ctx context.Context, url string) (st etcdStatus, er
 		return st, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	return st, json.NewDecoder(res.Body).Decode(&st)
+	err = json.NewDecoder(res.Body).Decode(&st)
+	return st, err
 }

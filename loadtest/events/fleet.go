@@ -88,7 +88,7 @@ func checkLedgers(ctx context.Context, c *localfleet.Members, want uint64) error
 		if err != nil {
 			return err
 		}
-		accounts, err := client.All[fleet.EventLedger](ctx, cl, "/v1/events/ledger", nil)
+		accounts, err := cl.ListEventLedgers(ctx, client.LedgerFilter{})
 		if err != nil {
 			return err
 		}

@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
@@ -79,7 +78,7 @@ func (r *run) measureDeploy(ctx context.Context, w *localfleet.Fleet, nodes []*b
 	}
 	var delays bench.Samples
 	for i, c := range cs {
-		cert, err := client.Get[fleet.Certificate](ctx, w.Client, "/v1/tenants/"+string(c.Tenant)+"/hosts/"+string(c.Host)+"/certificate", nil)
+		cert, err := w.Client.GetCertificate(ctx, c.Tenant, c.Host)
 		if err != nil {
 			return nil, fmt.Errorf("certificate of %s: %w", c.Host, err)
 		}

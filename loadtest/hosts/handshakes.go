@@ -284,7 +284,7 @@ func (v HandshakeLoad) Run(ctx context.Context, w io.Writer) error {
 			all = append(all, handshakeSample{worker, started, took})
 			mu.Unlock()
 		}
-		return errors.Join(err, waitUntil(ctx, time.Now().Add(handshakePause)))
+		return errors.Join(err, sleepUntil(ctx, time.Now().Add(handshakePause)))
 	}}
 	out, err := load.Run(ctx)
 	if err == nil && out.Errors > 0 {

@@ -155,7 +155,7 @@ func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{},
 		if err == nil {
 			return nil
 		}
-		if ctxErr := waitUntil(ctx, time.Now().Add(max(probeInterval, time.Since(since)/probeBackoffDivisor))); ctxErr != nil {
+		if ctxErr := sleepUntil(ctx, time.Now().Add(max(probeInterval, time.Since(since)/probeBackoffDivisor))); ctxErr != nil {
 			return errors.Join(ctxErr, err)
 		}
 	}

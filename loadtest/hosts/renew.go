@@ -11,6 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 	"github.com/edgefleet/edgefleet/loadtest/bench"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -93,7 +94,7 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 		return nil, err
 	}
 	r.env.Logf("handshakes before the renewal")
-	if err := waitUntil(ctx, f.due); err != nil {
+	if err := sleepUntil(ctx, f.due); err != nil {
 		return nil, err
 	}
 	r.env.Logf("handshakes during the renewal")
@@ -102,7 +103,7 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 	if err != nil {
 		return nil, err
 	}
-	if err := waitUntil(ctx, f.due.Add(measured)); err != nil {
+	if err := sleepUntil(ctx, f.due.Add(measured)); err != nil {
 		return nil, err
 	}
 	if f.selections, f.slowSelections, err = certSelections(ctx, f.Fleet); err != nil {
@@ -115,15 +116,11 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 	return f, errors.Join(waitProfiles(), restorePriority())
 }
 
-func waitUntil(ctx context.Context, at time.Time) error {
-	t := time.NewTimer(time.Until(at))
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
+func sleepUntil(ctx context.Context, at time.Time) error {
+	if !retry.Sleep(ctx, time.Until(at)) {
 		return context.Cause(ctx)
-	case <-t.C:
-		return nil
 	}
+	return nil
 }
 
 // renew measures a mass renewal to completion.
@@ -206,7 +203,7 @@ func (r *run) watchRenewal(ctx context.Context, f *renewalFleet) (renewalResult,
 			out.abortNote = fmt.Sprintf("; aborted after %s without a renewal", stallTimeout)
 			return out, nil
 		}
-		if err := waitUntil(ctx, time.Now().Add(progressPollInterval)); err != nil {
+		if err := sleepUntil(ctx, time.Now().Add(progressPollInterval)); err != nil {
 			return out, err
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -232,7 +231,7 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 			triggered, failed = true, errors.Join(failed, p.trigger(ctx, t, r))
 		case t.name == paused && r.State == fleet.NodeRolloutPaused:
 			// retried on every poll until there is a leader
-			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "resume"})
+			_ = p.control(ctx, r, "resume")
 		}
 	}, f.Members.Others(leader)...)
 	end = time.Now()
@@ -260,19 +259,24 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 func (p *run) trigger(ctx context.Context, t transition, r fleet.NodeRollout) error {
 	switch t.name {
 	case paused:
-		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "pause"})
+		return p.control(ctx, r, "pause")
 	case frozen:
-		return p.post(ctx, "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
+		cl, err := p.fleet.Members.Client()
+		if err != nil {
+			return err
+		}
+		_, err = cl.CreateFreeze(ctx, apiv1.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
+		return err
 	}
 	return nil
 }
 
-func (p *run) post(ctx context.Context, path string, body any) error {
+func (p *run) control(ctx context.Context, r fleet.NodeRollout, action string) error {
 	cl, err := p.fleet.Members.Client()
 	if err != nil {
 		return err
 	}
-	_, err = cl.Raw(ctx, http.MethodPost, path, nil, body)
+	_, err = cl.ControlRollout(ctx, string(r.ID), apiv1.RolloutAction{Action: action})
 	return err
 }
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/retry"
@@ -57,7 +56,7 @@ func (t *testbed) subscribe(ctx context.Context, tenant fleet.TenantID, webhook 
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: webhook.Certificate().Raw})
 	spec := fleet.IntegrationSpec{CA: string(ca), Types: []fleet.AttackType{fleet.AttackUninspected}}
 	create := apiv1.IntegrationCreate{ID: "notices", URL: webhook.URL, Spec: &spec}
-	if _, err := client.Post[apiv1.IntegrationCreated](ctx, t.Client, "/v1/tenants/"+string(tenant)+"/integrations", create); err != nil {
+	if _, err := t.Client.CreateIntegration(ctx, tenant, create); err != nil {
 		return fmt.Errorf("create webhook: %w", err)
 	}
 	return nil

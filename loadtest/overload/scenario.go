@@ -9,8 +9,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/retry"
@@ -104,7 +102,7 @@ func runBaseline(ctx context.Context, e *bench.Env, rep *report.Report) (map[str
 	own := e.Binaries
 	e.Binaries = e.Baseline
 	defer func() { e.Binaries = own }()
-	return peaks, withTestbed(ctx, e, "baseline", func(t *testbed) error {
+	err := withTestbed(ctx, e, "baseline", func(t *testbed) error {
 		for _, part := range blockParts {
 			if !e.Wants(part.name) {
 				continue
@@ -121,6 +119,7 @@ func runBaseline(ctx context.Context, e *bench.Env, rep *report.Report) (map[str
 		}
 		return nil
 	})
+	return peaks, err
 }
 
 func (t *testbed) runBlock(ctx context.Context, rep *report.Report, baseline map[string]float64) error {
@@ -173,7 +172,7 @@ func addRates(rep *report.Report, name string, t *traffic) {
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
 func (t *testbed) awaitCounts(ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
 	for start := time.Now(); ; retry.Sleep(ctx, 200*time.Millisecond) {
-		host, err := client.Get[apiv1.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
+		host, err := t.Client.GetHost(ctx, c.Tenant, c.Host)
 		if err != nil {
 			return counts, fmt.Errorf("read host %s: %w", c.Host, err)
 		}

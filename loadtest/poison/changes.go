@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -193,7 +192,7 @@ func (c *changes) watch(ctx context.Context, p acceptedChange) (o outcome, err e
 
 // divergence describes a node that differs from the others or rejects a manifest. It returns "" if all nodes agree.
 func (c *changes) divergence(ctx context.Context) (string, error) {
-	all, err := client.All[fleet.Node](ctx, c.fleet.Client, "/v1/nodes", nil)
+	all, err := c.fleet.Client.ListNodes(ctx, client.NodeFilter{})
 	if err != nil {
 		return "", err
 	}
@@ -214,7 +213,7 @@ func (c *changes) divergence(ctx context.Context) (string, error) {
 // tenantStatus returns a function that reports the status of a tenant's change.
 func (c *changes) tenantStatus(t fleet.TenantID) func(ctx context.Context) (changeStatus, error) {
 	return func(ctx context.Context) (changeStatus, error) {
-		all, err := client.All[fleet.ChangeStatus](ctx, c.fleet.Client, "/v1/changes", nil)
+		all, err := c.fleet.Client.ListChanges(ctx)
 		if err != nil {
 			return changeStatus{}, err
 		}
@@ -229,11 +228,11 @@ func (c *changes) tenantStatus(t fleet.TenantID) func(ctx context.Context) (chan
 
 // rolloutStatus reports the status of the latest rollout.
 func (c *changes) rolloutStatus(ctx context.Context) (s changeStatus, err error) {
-	all, err := client.Get[apiv1.Page[fleet.NodeRollout]](ctx, c.fleet.Client, "/v1/rollouts", nil)
-	if err != nil || len(all.Items) == 0 {
+	all, err := c.fleet.Client.ListRollouts(ctx, client.Limit(1))
+	if err != nil || len(all) == 0 {
 		return s, err
 	}
-	r, err := client.Get[apiv1.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
+	r, err := c.fleet.Client.GetRollout(ctx, string(all[0].ID))
 	for _, t := range r.NodeUpdates {
 		if t.LeaseCount > 0 {
 			s.nodes = append(s.nodes, t.Node)

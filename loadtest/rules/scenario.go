@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"runtime"
 	"strconv"
@@ -116,7 +115,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, configure
 	if err != nil {
 		return nil, err
 	}
-	if _, err := client.Post[fleet.Tenant](ctx, cl, "/v1/tenants", apiv1.TenantCreate{ID: tenant, Name: "load", Form: fleet.SecurityEdge}); err != nil {
+	if _, err := cl.CreateTenant(ctx, apiv1.TenantCreate{ID: tenant, Name: "load", Form: fleet.SecurityEdge}); err != nil {
 		return nil, err
 	}
 	r.env.Logf("%s: enrolling %d nodes", name, n)
@@ -201,12 +200,12 @@ func (c Change) Run(ctx context.Context, w io.Writer) error {
 // changeRule adds a rule and returns the delay until each of n nodes acknowledged it.
 func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays bench.Samples, err error) {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: fmt.Sprintf("needle%d", i), AttackType: fleet.AttackSQLi}
-	if _, err := client.Post[fleet.Rule](ctx, cl, "/v1/tenants/"+string(tenant)+"/rules", apiv1.RuleCreate{Spec: spec}); err != nil {
+	if _, err := cl.CreateRule(ctx, tenant, apiv1.RuleCreate{Spec: spec}); err != nil {
 		return nil, err
 	}
 	committed := time.Now()
-	return delays, localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
-		s, err := client.Get[apiv1.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"summary": {"true"}})
+	err = localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+		s, err := cl.GetRulesetStatus(ctx, tenant, client.RulesetStatusOptions{Summary: true})
 		if err != nil {
 			return err
 		}
@@ -218,6 +217,7 @@ func changeRule(ctx context.Context, cl *client.Client, i, n int) (delays bench.
 		}
 		return nil
 	})
+	return delays, err
 }
 
 // rulesEach is the number of rules per tenant. Every fourth is a regular expression.

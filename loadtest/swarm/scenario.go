@@ -11,7 +11,6 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"net/http"
 	"runtime"
 	"strings"
 	"sync"
@@ -118,7 +117,11 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 	if err := r.Release(ctx, version, releaser.None); err != nil {
 		return err
 	}
-	if err := post(ctx, m, "/v1/tenants", apiv1.TenantCreate{ID: tenant}); err != nil {
+	cl, err := m.Client()
+	if err != nil {
+		return err
+	}
+	if _, err := cl.CreateTenant(ctx, apiv1.TenantCreate{ID: tenant}); err != nil {
 		return err
 	}
 	e.Logf("enrolling %d nodes", n)
@@ -259,22 +262,18 @@ func bound(nodes int) report.Bound {
 	return report.AtMost(1)
 }
 
-func post(ctx context.Context, m *localfleet.Members, path string, in any) error {
+// broadcast measures the delivery of one change to all nodes at once.
+func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, supervisors []*supervisor) error {
 	cl, err := m.Client()
 	if err != nil {
 		return err
 	}
-	return cl.Do(ctx, http.MethodPost, path, nil, in, nil)
-}
-
-// broadcast measures the delivery of one change to all nodes at once.
-func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, supervisors []*supervisor) error {
 	start := time.Now()
-	if err := post(ctx, m, "/v1/tenants/"+tenant+"/rules", apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
+	if _, err := cl.CreateRule(ctx, tenant, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
 		return err
 	}
 	var delays bench.Samples
-	err := localfleet.Until(ctx, timeout, time.Second, func(context.Context) error {
+	err = localfleet.Until(ctx, timeout, time.Second, func(context.Context) error {
 		for _, s := range supervisors[len(delays):] {
 			h, _ := fleet.NodeObserved{Manifests: s.manifests()}.Manifest(fleet.ManifestRuleset)
 			if h.Reason != "" || h.AppliedAt.Before(start) {

@@ -14,6 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/certstore"
 	"github.com/edgefleet/edgefleet/tls/certstore/storetest"
@@ -100,17 +101,8 @@ func storageMembers(t *testing.T, n int) []*storageMember {
 // waitForLeader waits until m is the leader and has applied all committed entries.
 func waitForLeader(t *testing.T, m *storageMember) {
 	t.Helper()
-	deadline := time.NewTimer(60 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !m.IsLeader() || m.Barrier(t.Context()) != nil {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("%s did not become leader", m.id)
-		}
-	}
+	poller := testenv.Poller{Timeout: time.Minute, Interval: 5 * time.Millisecond}
+	poller.Eventually(t, string(m.id)+" is the leader", func() bool { return m.IsLeader() && m.Barrier(t.Context()) == nil })
 }
 
 func TestStorage_Contract(t *testing.T) {

@@ -125,7 +125,10 @@ func (i Integration) Validate() error {
 	if s.NDJSON && (i.Kind != IntegrationWebhook || s.Format == FormatCEF) {
 		return Invalid("ndjson", "newline-delimited output is supported only for webhooks with a JSON format")
 	}
-	if len(s.CA) > maxCABytes || len(i.Target) > 512 {
+	if len(i.Target) > 512 {
+		return NewError(ErrTooLarge, "url", "the URL's scheme and host have %d bytes; the limit is 512", len(i.Target))
+	}
+	if len(s.CA) > maxCABytes {
 		return NewError(ErrTooLarge, "ca", "%d bytes of certificates; the limit is %d", len(s.CA), maxCABytes)
 	}
 	if len(s.Types) > maxIntegrationTypes || len(s.Hosts) > maxIntegrationHosts {

@@ -293,7 +293,7 @@ func (w Window) validate() error {
 		return Invalid("windows", "invalid window of %q from minute %d to %d: the owner must be %s or %s, and the range must be within one day", string(w.Owner), w.From, w.To, Vendor, Client)
 	}
 	if len(w.Days) > 7 || slices.ContainsFunc(w.Days, func(d time.Weekday) bool { return d < time.Sunday || d > time.Saturday }) {
-		return Invalid("windows", "window days must be distinct values from 0 (Sunday) to 6")
+		return Invalid("windows", "a window has at most 7 days, each from 0 (Sunday) to 6")
 	}
 	return nil
 }

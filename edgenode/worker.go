@@ -130,7 +130,7 @@ func (w *worker) handleCommands(ctx context.Context, cancelRun func()) {
 // leaveDNS withdraws the node from DNS and continues to serve until resolver caches have expired or ctx is done.
 func (w *worker) leaveDNS(ctx context.Context) {
 	delay := w.options.Config.DNSDrainDelay
-	w.options.Telemetry.Logger.InfoContext(ctx, "leaving DNS", "serves_for", delay)
+	w.options.Telemetry.Logger.InfoContext(ctx, "leaving DNS", "drain_delay", delay)
 	w.markNotServing()
 	retry.Sleep(ctx, delay)
 }

@@ -49,7 +49,7 @@ func main() {
 	one, many := run(1), run(200)
 	fmt.Printf("one name: %d calls\n200 names: %d calls\n", one, many)
 	if one != 200 || many < 5000 {
-		log.Fatal("the behaviour has changed")
+		log.Fatal("the behavior has changed")
 	}
 }
 GO

@@ -39,7 +39,7 @@ func TestError_RoundTrip(t *testing.T) {
 		if fleet.KindByName(tc.name) != k {
 			t.Errorf("KindByName(%s) differs from KindOf", tc.name)
 		}
-		b, err := json.Marshal(fleet.AsError(fmt.Errorf("apply: %w", fleet.NewError(tc.err, "host", "why %d", 7))))
+		b, err := json.Marshal(fleet.AsError(fmt.Errorf("apply: %w", fleet.NewError(tc.err, "host", "detail %d", 7))))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,7 +47,7 @@ func TestError_RoundTrip(t *testing.T) {
 		if err := fleet.DecodeStrict(b, &roundTripped); err != nil {
 			t.Fatal(err)
 		}
-		if diff := cmp.Diff(fleet.Error{Kind: tc.name, Field: "host", Message: "apply: why 7"}, roundTripped); diff != "" {
+		if diff := cmp.Diff(fleet.Error{Kind: tc.name, Field: "host", Message: "apply: detail 7"}, roundTripped); diff != "" {
 			t.Error(diff)
 		}
 		if tc.name != "internal" && !errors.Is(&roundTripped, tc.err) {

@@ -86,7 +86,7 @@ func (h HealthCheck) Interval() time.Duration { return time.Duration(h.IntervalS
 // Timeout returns TimeoutSeconds as a duration. It does not apply the default.
 func (h HealthCheck) Timeout() time.Duration { return time.Duration(h.TimeoutSeconds) * time.Second }
 
-// Validate checks f.
+// Validate checks the invariants of f.
 func (f Forwarding) Validate() error {
 	if f.Affinity != AffinityNone && f.Affinity != AffinityClientIP {
 		return Invalid("forwarding.affinity", "invalid affinity %q: use client_ip, or leave it empty for round robin", string(f.Affinity))

@@ -117,10 +117,10 @@ type HostName string
 // can use it. Package hostname canonicalizes user input and checks public suffixes.
 func ParseHostName(s string) (HostName, error) {
 	if s == "" {
-		return "", Invalid("host", "the host name is empty")
+		return "", Invalid("host", "the hostname is empty")
 	}
 	if len(s) > 253 {
-		return "", Invalid("host", "the host name has %d bytes; the limit is 253", len(s))
+		return "", Invalid("host", "the hostname has %d bytes; the limit is 253", len(s))
 	}
 	if err := validateLabels(s); err != nil {
 		if _, addrErr := netip.ParseAddr(strings.Trim(s, "[]")); addrErr == nil {
@@ -137,7 +137,7 @@ func validateLabels(s string) error {
 	labels, last := 0, ""
 	for l := range strings.SplitSeq(s, ".") {
 		if !validID(l) {
-			return Invalid("host", "%q is not a host name: label %q must be 1 to 63 of a-z, 0-9 and '-'", s, l)
+			return Invalid("host", "%q is not a valid hostname: label %q must be 1 to 63 of a-z, 0-9 and '-'", s, l)
 		}
 		labels, last = labels+1, l
 	}
@@ -188,7 +188,7 @@ func ParseHost(s string) (HostName, error) {
 		return "", err
 	}
 	if len(s) > 253 {
-		return "", Invalid("host", "the host name has %d bytes; the limit is 253", len(s))
+		return "", Invalid("host", "the hostname has %d bytes; the limit is 253", len(s))
 	}
 	return HostName(s), nil
 }

@@ -101,7 +101,7 @@ func FuzzParseHostName(f *testing.F) {
 			return
 		}
 		if _, ip := netip.ParseAddr(s); ip == nil || string(n) != s || len(s) > 253 || strings.ToLower(s) != s {
-			t.Errorf("accepted invalid host name %q", s)
+			t.Errorf("accepted invalid hostname %q", s)
 		}
 	})
 }

@@ -17,9 +17,9 @@ var incidentSpec = fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet
 // incident returns an incident that was opened and then moved through states.
 func incident(t *testing.T, states ...fleet.IncidentState) fleet.Incident {
 	t.Helper()
-	i := fleet.Incident{ID: "in-1", IncidentSpec: incidentSpec, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "anna", State: fleet.IncidentOpen, Reason: "first"}}}
+	i := fleet.Incident{ID: "in-1", IncidentSpec: incidentSpec, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "reporter", State: fleet.IncidentOpen, Reason: "first"}}}
 	for _, s := range states {
-		next, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: s, Reason: "why"})
+		next, err := i.Advance(fleet.IncidentEvent{Actor: "responder", State: s, Reason: "test"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,7 +41,7 @@ func TestIncident_Advance(t *testing.T) {
 	} {
 		i := incident(t, test.before...)
 		for _, to := range []fleet.IncidentState{open, acknowledged, mitigated, resolved} {
-			next, err := i.Advance(fleet.IncidentEvent{State: to, Reason: "why"})
+			next, err := i.Advance(fleet.IncidentEvent{State: to, Reason: "test"})
 			if want := slices.Contains(test.allowed, to); want != (err == nil) || !want && !errors.Is(err, fleet.ErrConflict) {
 				t.Errorf("%s to %s: %v", i.State, to, err)
 			} else if want && (next.State != to || len(next.History) != len(i.History)+1) {
@@ -89,19 +89,19 @@ func TestIncident_Limits(t *testing.T) {
 func TestIncident_ForTenant(t *testing.T) {
 	i := incident(t)
 	i.Group, i.Rollout = "eu", "ro-1"
-	i, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: fleet.IncidentAcknowledged, Reason: "why"}, "mill", "shop")
+	i, err := i.Advance(fleet.IncidentEvent{Actor: "responder", State: fleet.IncidentAcknowledged, Reason: "test"}, "mill", "shop")
 	if err != nil || !slices.Equal(i.Tenants, []fleet.TenantID{"mill", "shop"}) {
 		t.Fatal(i.Tenants, err)
 	}
 	got, ok := i.ForTenant("shop")
 	want := fleet.Incident{
 		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: incidentSpec.Title, Severity: incidentSpec.Severity, Tenants: []fleet.TenantID{"shop"}}, State: fleet.IncidentAcknowledged,
-		History: []fleet.IncidentEvent{{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "why"}},
+		History: []fleet.IncidentEvent{{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "test"}},
 	}
 	if diff := cmp.Diff(want, got); !ok || diff != "" {
 		t.Error(ok, diff)
 	}
-	if i.History[0].Actor != "anna" {
+	if i.History[0].Actor != "reporter" {
 		t.Error("ForTenant modified its receiver")
 	}
 	if _, ok := i.ForTenant("forge"); ok {

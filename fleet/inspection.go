@@ -83,7 +83,7 @@ func (p *FailPolicy) field(cause FailCause) *FailAction {
 	return nil
 }
 
-// Validate checks p.
+// Validate checks the invariants of p.
 func (p FailPolicy) Validate() error {
 	for _, cause := range FailCauses {
 		if a := *p.field(cause); a != "" && a != FailOpen && a != FailClose {
@@ -114,7 +114,7 @@ const (
 	MaxThreshold = 10_000
 )
 
-// Validate checks s.
+// Validate checks the invariants of s.
 func (s Sensitivity) Validate() error {
 	if s.ParanoiaLevel < 0 || s.ParanoiaLevel > MaxParanoiaLevel {
 		return Invalid("sensitivity.paranoia_level", "invalid paranoia level %d: use 1 to %d, or 0 for the node's default", s.ParanoiaLevel, MaxParanoiaLevel)

@@ -25,7 +25,7 @@ type Origin struct {
 type Endpoint struct {
 	// Scheme is http, https or h2c.
 	Scheme string
-	// Host is an IP address or a host name.
+	// Host is an IP address or a hostname.
 	Host string
 	// Port is never zero.
 	Port uint16
@@ -69,7 +69,7 @@ func (o Origin) Parse() (Endpoint, error) {
 		return e, nil
 	}
 	if _, err := ParseHostName(e.Host); err != nil {
-		return Endpoint{}, Invalid("origin", "%q: %q is neither an IP address nor a host name", o.URL, e.Host)
+		return Endpoint{}, Invalid("origin", "%q: %q is neither an IP address nor a hostname", o.URL, e.Host)
 	}
 	return e, nil
 }

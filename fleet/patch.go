@@ -98,7 +98,7 @@ type PatchReport struct {
 	Plan string `json:"plan"`
 	// State is fetching, draining, installing, rebooting, starting, done or failed.
 	State PatchState `json:"state"`
-	// Since is when the state was entered.
+	// Since is the time of the last state change.
 	Since time.Time `json:"since"`
 	// Reason is the cause of a failure.
 	Reason string `json:"reason,omitempty"`

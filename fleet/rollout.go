@@ -86,7 +86,7 @@ func (r ListedRelease) String() string {
 type RolloutProgress struct {
 	// State is the state of the rollout, such as active, paused, succeeded or rolled_back.
 	State NodeRolloutState `json:"state"`
-	// Since is when the state was entered.
+	// Since is the time of the last state change.
 	Since time.Time `json:"since"`
 	// Cause is the machine-readable reason for the state, such as gate_failed.
 	Cause RolloutCause `json:"cause,omitempty"`
@@ -207,7 +207,7 @@ type NodeUpdate struct {
 	From string `json:"from,omitempty"`
 	// State is waiting, assigned, staged, leased, switching, probation, committed, reverted, nacked, failed or lost.
 	State NodeUpdateState `json:"state"`
-	// Since is when the state was entered.
+	// Since is the time of the last state change.
 	Since time.Time `json:"since,omitzero"`
 	// Reason is the cause of a failure.
 	Reason string `json:"reason,omitempty"`

@@ -61,7 +61,7 @@ type TenantRollout struct {
 	State TenantRolloutState `json:"state"`
 	// Kinds is the list of affected manifest kinds: ruleset, config or both.
 	Kinds []ManifestKind `json:"kinds,omitempty"`
-	// Since is when the state was entered.
+	// Since is the time of the last state change.
 	Since time.Time `json:"since"`
 	// Reason is the explanation for a stopped or delayed change.
 	Reason string `json:"reason,omitempty"`
@@ -155,7 +155,7 @@ type ChangeStatus struct {
 	State TenantRolloutState `json:"state"`
 	// Kinds is the list of affected manifest kinds: ruleset, config or both.
 	Kinds []ManifestKind `json:"kinds,omitempty"`
-	// Since is when the state was entered.
+	// Since is the time of the last state change.
 	Since time.Time `json:"since"`
 	// Node is the canary that runs the change or on which it failed.
 	Node NodeID `json:"node,omitempty"`

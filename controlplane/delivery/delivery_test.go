@@ -188,7 +188,7 @@ func TestSend_BlocksForbiddenAddresses(t *testing.T) {
 		}
 		r.Allowed, r.EdgeAddrs = loopback, []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("::1")}
 		if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "m", Events: events(1)}, time.Now()); out.OK {
-			t.Errorf("%s: the edge itself was dialled", url)
+			t.Errorf("%s: the edge itself was dialed", url)
 		}
 	}
 	if n := reached.Load(); n != 0 {

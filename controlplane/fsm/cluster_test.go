@@ -18,7 +18,7 @@ func TestClusterInit(t *testing.T) {
 		errContains string
 	}{
 		"no cluster ID":      {func(b *command.ClusterInit) { b.Cluster.ID = "" }, "cluster"},
-		"no zone":            {func(b *command.ClusterInit) { b.Cluster.Zone = "" }, "host name"},
+		"no zone":            {func(b *command.ClusterInit) { b.Cluster.Zone = "" }, "hostname"},
 		"no member":          {func(b *command.ClusterInit) { b.Member.ID = "" }, "member"},
 		"no token":           {func(b *command.ClusterInit) { b.Token.ID = "" }, "token"},
 		"token without hash": {func(b *command.ClusterInit) { b.Token.Hash = nil }, "hash"},

@@ -197,7 +197,7 @@ func TestHTTP2_HPACKBomb(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; got > 100<<20 {
-		t.Errorf("%d MB were allocated for 240 KB", got>>20)
+		t.Errorf("allocated %d MB for 240 KB of input", got>>20)
 	}
 }
 

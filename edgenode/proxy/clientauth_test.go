@@ -253,10 +253,10 @@ func TestHTTP01Challenge_OverTLS(t *testing.T) {
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		const base = "https://" + hostName + "/.well-known/acme-challenge/"
 		if a := do(t, c, http.MethodGet, base+"tok-1_A", nil); a.StatusCode != 200 || a.body != "tok-1_A.thumb" {
-			t.Errorf("a known token: %d %q", a.StatusCode, a.body)
+			t.Errorf("known token: got %d %q", a.StatusCode, a.body)
 		}
 		if s := do(t, c, http.MethodGet, base+"other", nil, "Cookie", "a=${jndi:x}").echoed(t); s.URI != "/.well-known/acme-challenge/other" || s.Header.Get("Cookie") != "" {
-			t.Errorf("an unknown token: the origin got %+v", s)
+			t.Errorf("unknown token: origin received %+v", s)
 		}
 	})
 }
@@ -285,7 +285,7 @@ func TestWildcardHosts(t *testing.T) {
 		}
 		// The names belong to one host, so they may share a connection.
 		if a := do(t, c, http.MethodGet, "https://one.shop.example/", nil, "Host", "two.shop.example"); a.body != "secure two.shop.example" {
-			t.Errorf("two names of one host: %d %q", a.StatusCode, a.body)
+			t.Errorf("second name of the same host: got %d %q", a.StatusCode, a.body)
 		}
 	})
 	for _, name := range []string{"shop.example", "a.b.shop.example"} {

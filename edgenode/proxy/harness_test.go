@@ -102,7 +102,7 @@ func (f inspectorFunc) Inspect(_ context.Context, in waf.Input) waf.Decision {
 	return d
 }
 
-// events is a Sink.
+// events is a Sink that records appended events.
 type events struct {
 	// proxy is nil until the edge has started.
 	proxy *proxy.Proxy
@@ -231,7 +231,7 @@ func (e *edge) serve(hosts ...*state.Host) {
 	e.snapshot.Store(snapshot)
 }
 
-// wait waits until Run has returned.
+// wait blocks until Run returns.
 func (e *edge) wait() {
 	e.t.Helper()
 	select {

@@ -265,12 +265,12 @@ func TestInspection_WithRealEngine(t *testing.T) {
 					method, target, contentType, body string
 					malicious                         bool
 				}{
-					"a page":              {http.MethodGet, "/shop/1?sort=price", "", "", false},
-					"a document":          {http.MethodPost, "/orders", "application/json", `{"item":"kettle","note":"please ring"}`, false},
-					"SQL in the query":    {http.MethodGet, "/shop?id=1%27%20OR%20%271%27=%271", "", "", true},
-					"script in a form":    {http.MethodPost, "/comments", "application/x-www-form-urlencoded", "text=%3Cscript%3Ealert(1)%3C/script%3E", true},
-					"a path in a field":   {http.MethodPost, "/files", "application/json", `{"name":"../../../../etc/passwd"}`, true},
-					"a command in a form": {http.MethodPost, "/ping", "application/x-www-form-urlencoded", "host=;cat+/etc/passwd", true},
+					"a page":            {http.MethodGet, "/shop/1?sort=price", "", "", false},
+					"a document":        {http.MethodPost, "/orders", "application/json", `{"item":"kettle","note":"please ring"}`, false},
+					"SQL in the query":  {http.MethodGet, "/shop?id=1%27%20OR%20%271%27=%271", "", "", true},
+					"script in a form":  {http.MethodPost, "/comments", "application/x-www-form-urlencoded", "text=%3Cscript%3Ealert(1)%3C/script%3E", true},
+					"path in a field":   {http.MethodPost, "/files", "application/json", `{"name":"../../../../etc/passwd"}`, true},
+					"command in a form": {http.MethodPost, "/ping", "application/x-www-form-urlencoded", "host=;cat+/etc/passwd", true},
 				} {
 					t.Run(name, func(t *testing.T) {
 						before := len(e.events.list())

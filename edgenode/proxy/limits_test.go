@@ -80,7 +80,7 @@ func TestLimits_HeaderSize(t *testing.T) {
 			if res.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
 				t.Errorf("status %d, want 431", res.StatusCode)
 			}
-		} else if !strings.Contains(err.Error(), "larger than peer's advertised limit") { // Go's client may already know
+		} else if !strings.Contains(err.Error(), "larger than peer's advertised limit") { // Go's client may enforce the advertised limit locally
 			t.Error(err)
 		}
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil, "X-Long", strings.Repeat("x", 4<<10)); a.StatusCode != 200 {
@@ -134,7 +134,7 @@ func TestLimits_SlowClientTimesOut(t *testing.T) {
 		bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 			r, w := io.Pipe()
 			defer func() { _ = w.Close() }()
-			go func() { _, _ = fmt.Fprint(w, "longer than what is inspected") }()
+			go func() { _, _ = fmt.Fprint(w, "longer than the inspection limit") }()
 			if a := do(t, c, http.MethodPost, "https://"+hostName+"/", r); a.StatusCode != 408 {
 				t.Errorf("status %d, want 408", a.StatusCode)
 			}
@@ -313,7 +313,7 @@ func TestForward_ClientCancelIsNotOriginError(t *testing.T) {
 		}
 		<-canceled // the origin is released
 	})
-	eventually(t, "both are counted as aborted", func() bool {
+	eventually(t, "both requests are counted as aborted", func() bool {
 		return strings.Contains(e.scrape(), `edgefleet_proxy_requests_total{class="aborted"} 2`)
 	})
 	if strings.Contains(e.scrape(), "edgefleet_proxy_origin_errors_total{") {

@@ -68,7 +68,7 @@ func TestPool_RoundRobin(t *testing.T) {
 func TestPool_SkipsFailedOrigin(t *testing.T) {
 	for name, down := range map[string]fleet.Endpoint{
 		"connection refused":   closedPort(t),
-		"a wrong certificate":  tlsOrigin(t, hello, "other.example.net"),
+		"wrong certificate":    tlsOrigin(t, hello, "other.example.net"),
 		"a disallowed address": {Scheme: "http", Host: "10.0.0.1", Port: 80},
 		"a metadata address":   {Scheme: "http", Host: "169.254.169.254", Port: 80},
 		"no TLS at this port":  {Scheme: "https", Host: "127.0.0.1", Port: originServer(t, hello).Port},
@@ -108,16 +108,16 @@ func TestPool_ClassifiesFailures(t *testing.T) {
 		status int
 		reason string
 	}{
-		"connection refused":            {closedPort(t), 502, "dial"},
-		"an unknown name":               {fleet.Endpoint{Scheme: "http", Host: "nobody.invalid", Port: 80}, 502, "dns"},
-		"another name's certificate":    {tlsOrigin(t, hello, "other.example.net"), 502, "tls"},
-		"a private address":             {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "forbidden_address"},
-		"a metadata address":            {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "forbidden_address"},
-		"a mapped private address":      {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "forbidden_address"},
-		"non-HTTP response":             {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
-		"response timeout":              {unresponsive(t, "http"), 504, "timeout"},
-		"handshake timeout":             {unresponsive(t, "https"), 504, "timeout"},
-		"an address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "forbidden_address"},
+		"connection refused":         {closedPort(t), 502, "dial"},
+		"an unknown name":            {fleet.Endpoint{Scheme: "http", Host: "nobody.invalid", Port: 80}, 502, "dns"},
+		"another name's certificate": {tlsOrigin(t, hello, "other.example.net"), 502, "tls"},
+		"private address":            {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "forbidden_address"},
+		"a metadata address":         {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "forbidden_address"},
+		"mapped private address":     {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "forbidden_address"},
+		"non-HTTP response":          {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
+		"response timeout":           {unresponsive(t, "http"), 504, "timeout"},
+		"handshake timeout":          {unresponsive(t, "https"), 504, "timeout"},
+		"address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "forbidden_address"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
@@ -253,7 +253,7 @@ func TestPool_PreventsDNSRebinding(t *testing.T) {
 		}
 	}
 	if status, body := get("127.0.0.1", "127.0.0.2"); status != 200 || body != "outside" {
-		t.Errorf("one good address of two: %d %q", status, body)
+		t.Errorf("one allowed address of two: got %d %q", status, body)
 	}
 	if n := reached.Load(); n != 0 {
 		t.Errorf("%d requests reached the internal address", n)

@@ -153,7 +153,7 @@ func TestTickets_IsolateTenants(t *testing.T) {
 			v.resumes(a, hostName)
 			// The certificate of hostName also covers otherName, so the client offers the session.
 			if v.resumes(e, otherName) {
-				t.Error("a session of one tenant's host resumed at another's")
+				t.Error("session resumed on another tenant's host")
 			}
 		}
 		// The same name has different keys under another tenant.

@@ -116,13 +116,13 @@ func TestRouting_HostMustMatchSNI(t *testing.T) {
 			want int
 		}{
 			"same name":                   {hostName, 200},
-			"same name in other case":     {"API.Example.Com", 200},
+			"same name in different case": {"API.Example.Com", 200},
 			"same name with port":         {hostName + ":8443", 200},
 			"same name with trailing dot": {hostName + ".", 200},
 			"another name of the cert":    {otherName, 421},
 			"unknown name":                {"nobody.example.com", 421},
 			"an address":                  {"127.0.0.1", 421},
-			"an IPv6 literal":             {"[::1]:443", 421},
+			"IPv6 literal":                {"[::1]:443", 421},
 		} {
 			t.Run(name, func(t *testing.T) {
 				// The second request on the same connection must be treated like the first.
@@ -209,8 +209,8 @@ func TestNew_ValidatesOptions(t *testing.T) {
 		"no inspector":      func(o *proxy.Options) { o.Inspector = nil },
 		"no sink":           func(o *proxy.Options) { o.Events = nil },
 		"no node":           func(o *proxy.Options) { o.Node = "" },
-		"a negative limit":  func(o *proxy.Options) { o.Limits.BodyBytes = -1 },
-		"a negative period": func(o *proxy.Options) { o.Limits.Drain = -1 },
+		"negative limit":    func(o *proxy.Options) { o.Limits.BodyBytes = -1 },
+		"negative duration": func(o *proxy.Options) { o.Limits.Drain = -1 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := ok

@@ -303,7 +303,7 @@ func FuzzFrames(f *testing.F) {
 			got.Advance(rest[:min(piece, len(rest))])
 		}
 		if want := wholeFrames(b); got.AtBoundary() != want {
-			t.Errorf("%x in pieces of %d: between frames %v, want %v", b, piece, got.AtBoundary(), want)
+			t.Errorf("%x in %d-byte chunks: at frame boundary = %v, want %v", b, piece, got.AtBoundary(), want)
 		}
 	})
 }

@@ -230,7 +230,7 @@ func TestPoll_RetriesWithBackoff(t *testing.T) {
 		settled, _ := b.recorded()
 		time.Sleep(20 * time.Second)
 		if again, _ := b.recorded(); len(again)-len(settled) > 1 {
-			t.Errorf("%d polls in 20 s although everything is applied", len(again)-len(settled))
+			t.Errorf("got %d polls in 20 s while up to date", len(again)-len(settled))
 		}
 	})
 }

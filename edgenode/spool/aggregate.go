@@ -39,7 +39,7 @@ const daySeconds = 24 * 60 * 60
 // dayOf returns the number of UTC days since the Unix epoch.
 func dayOf(t time.Time) int64 { return t.Unix() / daySeconds }
 
-// count adds one hit.
+// count records one hit.
 func (h *aggregate) count(r Reason) {
 	h.dirty = true
 	if r == "" {

@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Reason is why an event was dropped.
+// Reason identifies why an event was dropped.
 type Reason string
 
 // Reasons for dropping an event.

@@ -30,7 +30,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure a Spool.
+// Options configures a Spool.
 type Options struct {
 	// Dir is the spool root, shared by the workers of a node. This worker writes to Dir/<boot>/.
 	Dir string

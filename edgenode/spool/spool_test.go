@@ -215,7 +215,7 @@ func TestAck_UsesLargestVoterCount(t *testing.T) {
 		}
 		ack(s, "m3", 3, "b1", 1)
 		if got := account(t, s, "acme"); got.Stored != 1 {
-			t.Errorf("not released by 3 of 5: %+v", got)
+			t.Errorf("not released after 3 of 5 acknowledgments: %+v", got)
 		}
 	})
 }

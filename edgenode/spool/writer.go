@@ -21,7 +21,7 @@ const (
 	batchBytes  = 1 << 20
 )
 
-// file is an open segment.
+// file is an open segment file.
 type file interface {
 	WriteAt(b []byte, off int64) (int, error)
 	ReadAt(b []byte, off int64) (int, error)

@@ -25,7 +25,7 @@ func TestCanary_Baseline(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	c.applyAll(e)
-	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 2, oneTenant(ruleset("what every node runs"))))
+	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 2, oneTenant(ruleset("stable rules"))))
 	if e.Snapshot().Canaries != nil {
 		t.Error("a group-wide change started a canary")
 	}

@@ -44,7 +44,7 @@ func badBundles(c *control) []badBundle {
 		{"empty pattern", fleet.ManifestRuleset, ruleset(""), "pattern"},
 		{"regex expansion", fleet.ManifestRuleset, ruleset("((((x{1,1000}){1,1000}){1,1000}){1,1000})"), "repeat"},
 		{"too many rules", fleet.ManifestRuleset, manyRules, "the limit is"},
-		{"a million rules", fleet.ManifestRuleset, []byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values"},
+		{"million rules", fleet.ManifestRuleset, []byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values"},
 		{"duplicate rule", fleet.ManifestRuleset, twice, "twice"},
 		{"null", fleet.ManifestRuleset, []byte("null"), "names tenant"},
 		{"empty object", fleet.ManifestConfig, []byte("{}"), "names tenant"},

@@ -243,7 +243,7 @@ func (s *Store) Pause() {
 	s.writeLock.sem <- struct{}{}
 }
 
-// Resume ends a Pause.
+// Resume reverses Pause.
 func (s *Store) Resume() {
 	if s.writeLock.setPaused(false) {
 		<-s.writeLock.sem

@@ -39,7 +39,7 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 		return
 	}
 	u.workers.publishReport()
-	u.log.InfoContext(ctx, "assignment", "step", string(a.Step), "release", a.Release, "rollout", string(a.Rollout))
+	u.log.InfoContext(ctx, "received assignment", "step", string(a.Step), "release", a.Release, "rollout", string(a.Rollout))
 	if a.Step == fleet.StepCancel {
 		u.disk.Sweep()
 		return
@@ -60,7 +60,7 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 
 // setState persists and reports the progress of the update.
 func (u *updater) setState(ctx context.Context, state fleet.SupervisorState, reason string) {
-	u.log.InfoContext(ctx, "release", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
+	u.log.InfoContext(ctx, "release state changed", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
 	u.workers.updateJournal(func(j releases.Journal) releases.Journal { return j.WithState(state, reason, time.Now()) })
 	if !slices.Contains([]fleet.SupervisorState{fleet.SupervisorSwitching, fleet.SupervisorProbation}, state) {
 		u.disk.Sweep()

@@ -79,7 +79,7 @@ func hasFlag(cfg, name string) bool {
 // fakeCheck implements the check command. It fails if the "unloadable" flag is set.
 func fakeCheck() error {
 	if cfg := os.Args[len(os.Args)-1]; hasFlag(cfg, "unloadable") {
-		return errors.New("it does not load")
+		return errors.New("failed to load")
 	}
 	return nil
 }

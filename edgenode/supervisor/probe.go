@@ -138,7 +138,7 @@ func (w *workerManager) runWatchdog(ctx context.Context) {
 		if missed++; missed < maxMissedProbes || !responded[p.release] || ctx.Err() != nil || w.serving.Load() != p {
 			continue
 		}
-		p.log.ErrorContext(ctx, "killing hung worker", "unanswered", missed, "err", err)
+		p.log.ErrorContext(ctx, "killing hung worker", "missed_probes", missed, "err", err)
 		p.kill()
 	}
 }

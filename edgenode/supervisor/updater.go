@@ -153,7 +153,7 @@ func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, n
 	}
 	switch order := a.Version.Compare(seen); {
 	case order < 0:
-		u.log.WarnContext(ctx, "rejected stale assignment", "generation", a.Version.Generation, "seen", seen.Generation)
+		u.log.WarnContext(ctx, "rejected stale assignment", "generation", a.Version.Generation, "latest_generation", seen.Generation)
 		return nil
 	case order == 0 && (busy || next != nil || j.State != fleet.SupervisorStaging):
 		return nil // every member response repeats the current assignment

@@ -158,7 +158,7 @@ func TestUpdate_FaultyReleaseIsNotCommitted(t *testing.T) {
 			b, _ := workerScript(t, "2.0.0")
 			a.Release, a.Digest = "2.0.0", m.plane.publisher.Release("2.0.0", b, "1.9.*")
 		}, fleet.SupervisorRejected, "cannot replace the running release 1.1.0"},
-		{"cannot load state", "1.2.4", func(*fleet.Assignment) { m.setFlag("unloadable1.2.4") }, fleet.SupervisorRejected, "it does not load"},
+		{"cannot load state", "1.2.4", func(*fleet.Assignment) { m.setFlag("unloadable1.2.4") }, fleet.SupervisorRejected, "failed to load"},
 		{"exits at startup", "1.2.5", func(*fleet.Assignment) { m.setFlag("hold1.2.5") }, fleet.SupervisorRejected, "before it was ready"},
 		{"never ready", "1.2.10", func(*fleet.Assignment) { m.setFlag("hang1.2.10") }, fleet.SupervisorRejected, "not ready in time"},
 		{"does not block attacks", "1.2.6", func(*fleet.Assignment) { m.setFlag("open1.2.6") }, fleet.SupervisorRejected, "attack request"},

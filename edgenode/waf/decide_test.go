@@ -15,7 +15,7 @@ import (
 )
 
 func TestInspect_VirtualPatchBlocksInMonitoring(t *testing.T) {
-	typed := fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}, Point: fleet.Point{{"get", "q"}}, Comment: "CVE of the shop"}
+	typed := fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}, Point: fleet.Point{{"get", "q"}}, Comment: "shop CVE"}
 	for name, test := range map[string]struct {
 		rule fleet.RuleSpec
 		sent testRequest
@@ -25,7 +25,7 @@ func TestInspect_VirtualPatchBlocksInMonitoring(t *testing.T) {
 		"attack at the patched point":       {typed, sqli, fleet.ModeMonitoring, true},
 		"safe_blocking":                     {typed, sqli, fleet.ModeSafeBlocking, true},
 		"mode off":                          {typed, sqli, fleet.ModeOff, false},
-		"an attack elsewhere":               {typed, testRequest{uri: "/?p=" + url.QueryEscape("' OR 1=1--")}, fleet.ModeMonitoring, false},
+		"attack elsewhere":                  {typed, testRequest{uri: "/?p=" + url.QueryEscape("' OR 1=1--")}, fleet.ModeMonitoring, false},
 		"another attack":                    {typed, testRequest{uri: "/?q=" + url.QueryEscape("<script>alert(1)</script>")}, fleet.ModeMonitoring, false},
 		"no attack":                         {typed, testRequest{uri: "/?q=shoes"}, fleet.ModeMonitoring, false},
 		"any request with the parameter":    {fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "debug"}}}, testRequest{uri: "/?debug=1"}, fleet.ModeMonitoring, true},

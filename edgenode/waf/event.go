@@ -39,7 +39,7 @@ func (f findings) isPatched() bool {
 	return len(f.patches) > 0 || slices.ContainsFunc(f.tenantMatches, func(m rules.Match) bool { return m.Patch })
 }
 
-// evidence is one match under one attack type.
+// evidence is a single match attributed to an attack type.
 type evidence struct {
 	kind  fleet.AttackType
 	rule  fleet.MatchedRule

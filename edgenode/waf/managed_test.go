@@ -28,7 +28,7 @@ func TestInspect_PerHostSensitivity(t *testing.T) {
 		"special characters at level 4":           {unusual, fleet.Sensitivity{ParanoiaLevel: 4}, true},
 		"level 4 with a high threshold":           {unusual, fleet.Sensitivity{ParanoiaLevel: 4, Threshold: 1000}, false},
 		"an attack":                               {sqli.uri, fleet.Sensitivity{}, true},
-		"an attack with a high threshold":         {sqli.uri, fleet.Sensitivity{Threshold: 1000}, false},
+		"attack with a high threshold":            {sqli.uri, fleet.Sensitivity{Threshold: 1000}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := testRequest{uri: test.uri}.input(fleet.ModeBlock)

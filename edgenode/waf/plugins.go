@@ -38,7 +38,7 @@ func newRX(o plugintypes.OperatorOptions) (plugintypes.Operator, error) {
 	return &rx{re: re}, nil
 }
 
-// maxCaptures is how many groups rules can refer to: TX.0 to TX.9.
+// maxCaptures is the number of capture groups that rules can reference (TX.0 to TX.9).
 const maxCaptures = 10
 
 // Evaluate reports whether value matches, and captures groups if the rule requests it.

@@ -34,13 +34,13 @@ func unwrapGRPCWeb(kind string, body []byte, limit int) string {
 	if strings.HasPrefix(kind, "application/grpc-web-text") {
 		var decoded []byte
 		for piece := range bytes.SplitSeq(body, []byte("=")) { // each flush of the sender may end in padding
-			decoded, _ = b64.RawStdEncoding.AppendDecode(decoded, piece) // keeps what precedes an error
+			decoded, _ = b64.RawStdEncoding.AppendDecode(decoded, piece) // keep the output decoded before an error
 		}
 		body = decoded
 	}
 	if len(body) > grpcHeaderSize && body[0] == 1 {
 		if z, err := gzip.NewReader(bytes.NewReader(body[grpcHeaderSize:])); err == nil {
-			body, _ = io.ReadAll(io.LimitReader(z, int64(limit))) // keeps what precedes an error
+			body, _ = io.ReadAll(io.LimitReader(z, int64(limit))) // keep the output decoded before an error
 		}
 	}
 	return string(body)

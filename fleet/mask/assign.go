@@ -103,7 +103,7 @@ func nameBefore(text string, i int) (name span, quoted bool) {
 	return span{start, end}, quoted
 }
 
-// isPrefixOrType reports whether the colon that starts after is not an assignment: it ends a host name, an XML
+// isPrefixOrType reports whether the colon that starts after is not an assignment: it ends a hostname, an XML
 // namespace prefix, or the name in a GraphQL variable definition.
 func isPrefixOrType(before, after string) bool {
 	if strings.HasSuffix(before, "$") {

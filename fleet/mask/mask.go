@@ -36,7 +36,7 @@ type Set struct{ rules []rule }
 // Default returns a Set with only the default pack.
 func Default() *Set { return &Set{} }
 
-// fold lower-cases ASCII only, so that the result has the length of s.
+// fold lowercases only ASCII letters, which preserves the length of s.
 func fold(s string) string {
 	if !strings.ContainsFunc(s, func(r rune) bool { return r >= 'A' && r <= 'Z' }) {
 		return s

@@ -94,16 +94,16 @@ func TestMasker_Value(t *testing.T) {
 		point fleet.Point
 		want  string
 	}{
-		"a field beside a secret":      {parse("/", form, "note=hello&pin=1"), field, "hello"},
-		"a secret of one byte":         {parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*"},
-		"a raw body with a secret":     {parse("/", form, "note=hello&pin=1"), post, "*"},
-		"a raw body without a secret":  {parse("/", form, "note=hello"), post, "*"},
-		"a raw body with files":        {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
-		"a body of unknown format":     {parse("/", "text/plain", "hello"), post, "*"},
-		"broken json":                  {parse("/", "application/json", `{"a":`), post, "*"},
-		"a field of a truncated body":  {truncated, field, "*"},
-		"below a sensitive json key":   {parse("/", "application/json", `{"token":{"v":"ab"}}`), fleet.Point{{"post"}, {"json_doc"}, {"hash", "token"}, {"hash", "v"}}, "*"},
-		"an argument with json inside": {parse(`/?q={"pwd":"ab"}`, "", ""), fleet.Point{{"get", "q"}}, "*"},
+		"field next to a secret":     {parse("/", form, "note=hello&pin=1"), field, "hello"},
+		"one-byte secret":            {parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*"},
+		"raw body with a secret":     {parse("/", form, "note=hello&pin=1"), post, "*"},
+		"raw body without a secret":  {parse("/", form, "note=hello"), post, "*"},
+		"raw body with files":        {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
+		"body of unknown format":     {parse("/", "text/plain", "hello"), post, "*"},
+		"broken json":                {parse("/", "application/json", `{"a":`), post, "*"},
+		"field of a truncated body":  {truncated, field, "*"},
+		"below a sensitive json key": {parse("/", "application/json", `{"token":{"v":"ab"}}`), fleet.Point{{"post"}, {"json_doc"}, {"hash", "token"}, {"hash", "v"}}, "*"},
+		"argument with json inside":  {parse(`/?q={"pwd":"ab"}`, "", ""), fleet.Point{{"get", "q"}}, "*"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := mask.Default().Apply(test.r).Value(test.point, "hello"); got != test.want {

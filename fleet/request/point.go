@@ -66,7 +66,7 @@ func ParsePoint(s string) (fleet.Point, error) {
 	return Canonical(p), nil
 }
 
-// ValidatePoint checks that p is a parser chain that this version knows.
+// ValidatePoint checks that p is a parser chain supported by this version.
 func ValidatePoint(p fleet.Point) error {
 	if len(p) == 0 || len(p) > MaxPointElements {
 		return fleet.Invalid("point", "the point has %d elements: use 1 to %d", len(p), MaxPointElements)

@@ -41,7 +41,7 @@ type Problem struct {
 	Reason Reason
 }
 
-// Reason is why a part of a request was not parsed.
+// Reason identifies why part of a request was not parsed.
 type Reason string
 
 // Reasons for a Problem.

@@ -53,15 +53,15 @@ func TestMode_MostSpecificRuleWins(t *testing.T) {
 			win:  []fleet.RuleCondition{is("uri", "/shop/cart/pay")},
 			lose: []fleet.RuleCondition{is("uri", "/shop/**/cart/*/**/**")},
 		},
-		"a URI pattern over regex": {
+		"URI pattern over regex": {
 			win:  []fleet.RuleCondition{is("uri", "/**")},
 			lose: []fleet.RuleCondition{like("uri", "^/shop/cart/pay")},
 		},
-		"the longer of two patterns": {
+		"longer of two patterns": {
 			win:  []fleet.RuleCondition{is("uri", "/shop/**")},
 			lose: []fleet.RuleCondition{is("uri", "/**")},
 		},
-		"an absent parameter is exact": {
+		"absent parameter is exact": {
 			win:  []fleet.RuleCondition{{Type: fleet.MatchAbsent, Point: "query[x]"}},
 			lose: []fleet.RuleCondition{like("uri", "^/shop/cart/pay")},
 		},

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Source is the IP list that the client's address is on.
+// Source is the IP list that contains the client's address.
 type Source = fleet.IPList
 
 // Values of Source.
@@ -63,7 +63,7 @@ type Facts struct {
 	Policy fleet.FailPolicy
 }
 
-// Reason is why a request was blocked.
+// Reason identifies why a request was blocked.
 type Reason string
 
 // Reasons for blocking a request.
@@ -126,7 +126,7 @@ func RejectsPath(mode fleet.Mode, source Source, r *request.Request) bool {
 	return Blocks(mode, source) && r.Location().Ambiguous
 }
 
-// Layer is where a mode was set.
+// Layer is the configuration level at which a mode was set.
 type Layer string
 
 // Layers in ascending precedence. A kill switch can only select a less strict mode.

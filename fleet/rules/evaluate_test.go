@@ -20,38 +20,38 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		spec  fleet.RuleSpec
 		field string
 	}{
-		"an unknown kind":                 {fleet.RuleSpec{Kind: "rewrite"}, "kind"},
-		"a mode":                          {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
-		"an invalid mode":                 {fleet.RuleSpec{Kind: "mode", Mode: "inherit"}, "mode"},
-		"a mode that is missing":          {fleet.RuleSpec{Kind: "mode"}, "mode"},
-		"a mode with a pattern":           {fleet.RuleSpec{Kind: "mode", Mode: "off", Pattern: "x"}, "pattern"},
-		"a mode with a point":             {fleet.RuleSpec{Kind: "mode", Mode: "off", Point: fleet.Point{{"get", "q"}}}, "point"},
-		"a detector with a mode":          {fleet.RuleSpec{Kind: "regex", Pattern: "x", AttackType: "sqli", Mode: "off"}, "mode"},
-		"a detector without a type":       {fleet.RuleSpec{Kind: "regex", Pattern: "x"}, "attack_type"},
-		"a patch of a type":               {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli}, ""},
-		"a patch of a parameter":          {fleet.RuleSpec{Kind: "vpatch", Point: fleet.Point{{"get", "q"}}}, ""},
-		"a patch of everything":           {fleet.RuleSpec{Kind: "vpatch"}, "point"},
-		"a patch of a type and a pattern": {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Pattern: "x"}, "pattern"},
-		"an experimental patch":           {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Experimental: true}, "experimental"},
-		"a patch of an unknown type":      {fleet.RuleSpec{Kind: "vpatch", AttackTypes: []fleet.AttackType{"sql"}}, "attack_types"},
-		"a type twice":                    {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: []fleet.AttackType{"sqli", "sqli"}}, "attack_types"},
-		"a disabled type":                 {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: sqli, Point: fleet.Point{{"post"}}}, ""},
-		"a disabled rule":                 {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"942100", "rule-1"}}, ""},
-		"no disabled rule":                {fleet.RuleSpec{Kind: "disable_rule"}, "rules"},
-		"a disabled rule without an id":   {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"a b"}}, "rules"},
-		"sensitive data at a point":       {fleet.RuleSpec{Kind: "sensitive_data", Point: fleet.Point{{"get", "q"}}}, ""},
-		"sensitive data by a pattern":     {fleet.RuleSpec{Kind: "sensitive_data", Pattern: `\d{16}`}, ""},
-		"sensitive data nowhere":          {fleet.RuleSpec{Kind: "sensitive_data"}, "point"},
-		"a header":                        {fleet.RuleSpec{Kind: "set_response_header", Header: "X-Frame-Options", Value: "DENY"}, ""},
-		"a reserved header":               {fleet.RuleSpec{Kind: "set_response_header", Header: "Content-length", Value: "0"}, "header"},
-		"a header with a line break":      {fleet.RuleSpec{Kind: "set_response_header", Header: "X-A", Value: "b\r\nSet-Cookie: a=b"}, "value"},
-		"a header with a bad name":        {fleet.RuleSpec{Kind: "set_response_header", Header: "X A", Value: "b"}, "header"},
-		"a page":                          {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
-		"a JSON page":                     {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":"{{request_id}}"}`}}, ""},
-		"an invalid JSON page":            {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":{{request_id}}`}}, "page.body"},
-		"a page of another type":          {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/plain", Body: "no"}}, "page.content_type"},
-		"a page with status 200":          {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Status: 200, Body: "no"}}, "page.status"},
-		"a page over the limit":           {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("a", fleet.MaxBlockPageBytes+1)}}, "page.body"},
+		"unknown kind":                            {fleet.RuleSpec{Kind: "rewrite"}, "kind"},
+		"a mode":                                  {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
+		"invalid mode":                            {fleet.RuleSpec{Kind: "mode", Mode: "inherit"}, "mode"},
+		"missing mode":                            {fleet.RuleSpec{Kind: "mode"}, "mode"},
+		"mode with a pattern":                     {fleet.RuleSpec{Kind: "mode", Mode: "off", Pattern: "x"}, "pattern"},
+		"mode with a point":                       {fleet.RuleSpec{Kind: "mode", Mode: "off", Point: fleet.Point{{"get", "q"}}}, "point"},
+		"detector with a mode":                    {fleet.RuleSpec{Kind: "regex", Pattern: "x", AttackType: "sqli", Mode: "off"}, "mode"},
+		"detector without a type":                 {fleet.RuleSpec{Kind: "regex", Pattern: "x"}, "attack_type"},
+		"patch for a type":                        {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli}, ""},
+		"patch for a parameter":                   {fleet.RuleSpec{Kind: "vpatch", Point: fleet.Point{{"get", "q"}}}, ""},
+		"unrestricted patch":                      {fleet.RuleSpec{Kind: "vpatch"}, "point"},
+		"patch with type and pattern":             {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Pattern: "x"}, "pattern"},
+		"experimental patch":                      {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Experimental: true}, "experimental"},
+		"patch for an unknown type":               {fleet.RuleSpec{Kind: "vpatch", AttackTypes: []fleet.AttackType{"sql"}}, "attack_types"},
+		"duplicate type":                          {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: []fleet.AttackType{"sqli", "sqli"}}, "attack_types"},
+		"disabled type":                           {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: sqli, Point: fleet.Point{{"post"}}}, ""},
+		"a disabled rule":                         {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"942100", "rule-1"}}, ""},
+		"no disabled rule":                        {fleet.RuleSpec{Kind: "disable_rule"}, "rules"},
+		"disabled rule without an id":             {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"a b"}}, "rules"},
+		"sensitive data at a point":               {fleet.RuleSpec{Kind: "sensitive_data", Point: fleet.Point{{"get", "q"}}}, ""},
+		"sensitive data by a pattern":             {fleet.RuleSpec{Kind: "sensitive_data", Pattern: `\d{16}`}, ""},
+		"sensitive data without point or pattern": {fleet.RuleSpec{Kind: "sensitive_data"}, "point"},
+		"a header":                                {fleet.RuleSpec{Kind: "set_response_header", Header: "X-Frame-Options", Value: "DENY"}, ""},
+		"reserved header":                         {fleet.RuleSpec{Kind: "set_response_header", Header: "Content-length", Value: "0"}, "header"},
+		"header with a line break":                {fleet.RuleSpec{Kind: "set_response_header", Header: "X-A", Value: "b\r\nSet-Cookie: a=b"}, "value"},
+		"header with a bad name":                  {fleet.RuleSpec{Kind: "set_response_header", Header: "X A", Value: "b"}, "header"},
+		"a page":                                  {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
+		"a JSON page":                             {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":"{{request_id}}"}`}}, ""},
+		"invalid JSON page":                       {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":{{request_id}}`}}, "page.body"},
+		"page with unsupported content type":      {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/plain", Body: "no"}}, "page.content_type"},
+		"page with status 200":                    {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Status: 200, Body: "no"}}, "page.status"},
+		"page over the limit":                     {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("a", fleet.MaxBlockPageBytes+1)}}, "page.body"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := rules.Validate(test.spec)
@@ -70,8 +70,8 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 
 func TestAdmit_EnforcesBudget(t *testing.T) {
 	for name, pattern := range map[string]string{
-		"a repetition of repetitions": `((a{1,100}b){1,100}c){1,10}`, "a long class that is repeated": `[a-z0-9]{999}[a-z]{999}[a-z]{999}[a-z]{999}[a-z]{9}`,
-		"in a condition too": "",
+		"nested repetition": `((a{1,100}b){1,100}c){1,10}`, "repeated large class": `[a-z0-9]{999}[a-z]{999}[a-z]{999}[a-z]{999}[a-z]{9}`,
+		"pattern in a condition": "",
 	} {
 		s := spec(pattern, nil)
 		if pattern == "" {
@@ -109,17 +109,17 @@ func TestResult_Disabled(t *testing.T) {
 		points []fleet.Point
 		want   bool
 	}{
-		"a type at its point":                          {"/", "sqli", "1", []fleet.Point{json}, true},
-		"another type there":                           {"/", "rce", "1", []fleet.Point{json}, false},
-		"a type elsewhere":                             {"/", "sqli", "1", []fleet.Point{query}, false},
-		"covered and uncovered points":                 {"/", "sqli", "1", []fleet.Point{json, query}, false},
-		"a type at no known point":                     {"/", "sqli", "1", nil, false},
-		"an ID with a matching condition":              {"/blog/x", "rce", "942100", nil, true},
-		"an ID with a matching condition at any point": {"/blog/x", "rce", "942100", []fleet.Point{path}, true},
-		"an id elsewhere":                              {"/shop/x", "rce", "942100", nil, false},
-		"any parameter":                                {"/", "xss", "1", []fleet.Point{query}, true},
-		"a duplicate of a parameter":                   {"/", "xss", "1", []fleet.Point{{{"get", "q"}, {"array", "0"}}}, true},
-		"a parameter and the path":                     {"/", "xss", "1", []fleet.Point{query, path}, false},
+		"type at its point":                         {"/", "sqli", "1", []fleet.Point{json}, true},
+		"other type at the point":                   {"/", "rce", "1", []fleet.Point{json}, false},
+		"type at another point":                     {"/", "sqli", "1", []fleet.Point{query}, false},
+		"covered and uncovered points":              {"/", "sqli", "1", []fleet.Point{json, query}, false},
+		"type at no known point":                    {"/", "sqli", "1", nil, false},
+		"an ID with a matching condition":           {"/blog/x", "rce", "942100", nil, true},
+		"ID with a matching condition at any point": {"/blog/x", "rce", "942100", []fleet.Point{path}, true},
+		"id at another point":                       {"/shop/x", "rce", "942100", nil, false},
+		"any parameter":                             {"/", "xss", "1", []fleet.Point{query}, true},
+		"duplicate parameter":                       {"/", "xss", "1", []fleet.Point{{{"get", "q"}, {"array", "0"}}}, true},
+		"parameter and the path":                    {"/", "xss", "1", []fleet.Point{query, path}, false},
 	} {
 		if got := s.Evaluate(parse(test.uri, ""), noon).Disabled(test.kind, test.id, test.points); got != test.want {
 			t.Errorf("%s: Disabled = %t, want the opposite", name, got)
@@ -143,13 +143,13 @@ func TestEvaluate_VirtualPatch(t *testing.T) {
 		uri  string
 		want bool
 	}{
-		"parameter present":             {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?debug=", true},
-		"parameter absent":              {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?q=debug", false},
-		"a pattern at a point":          {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=1a", true},
-		"a pattern that does not match": {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=17", false},
-		"a pattern anywhere":            {patch(fleet.RuleSpec{Pattern: `jndi:`}), "/a/jndi:x", true},
-		"a location":                    {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/admin/x", true},
-		"another location":              {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/shop", false},
+		"parameter present":           {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?debug=", true},
+		"parameter absent":            {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?q=debug", false},
+		"pattern at a point":          {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=1a", true},
+		"pattern that does not match": {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=17", false},
+		"pattern anywhere":            {patch(fleet.RuleSpec{Pattern: `jndi:`}), "/a/jndi:x", true},
+		"location":                    {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/admin/x", true},
+		"another location":            {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/shop", false},
 	} {
 		got := compile(t, test.rule).Evaluate(parse(test.uri, ""), noon).Matches
 		if len(got) > 0 != test.want {

@@ -119,14 +119,14 @@ func TestValidate_Errors(t *testing.T) {
 		field string
 		want  string
 	}{
-		"a pattern that is not RE2": {spec(`(?=a)`, nil), "pattern", "`(?=`"},
-		"an unknown point":          {spec("a", fleet.Point{{"body"}}), "point", `"body"`},
-		"an unknown condition":      {spec("a", nil, fleet.RuleCondition{Type: "equal", Point: "cookie"}), "conditions", "condition 1"},
-		"an unknown condition type": {spec("a", nil, fleet.RuleCondition{Type: "like", Point: "host"}), "conditions", `"like"`},
-		"a bad condition regex":     {spec("a", nil, fleet.RuleCondition{Type: "regex", Point: "uri", Value: "("}), "conditions", "missing closing"},
-		"absent with a value":       {spec("a", nil, fleet.RuleCondition{Type: "absent", Point: "host", Value: "x"}), "conditions", "no value"},
-		"an empty pattern":          {spec("", nil), "pattern", "0 bytes"},
-		"an unknown attack type":    {fleet.RuleSpec{Kind: "regex", Pattern: "a", AttackType: "x"}, "attack_type", `"x"`},
+		"pattern that is not RE2": {spec(`(?=a)`, nil), "pattern", "`(?=`"},
+		"unknown point":           {spec("a", fleet.Point{{"body"}}), "point", `"body"`},
+		"an unknown condition":    {spec("a", nil, fleet.RuleCondition{Type: "equal", Point: "cookie"}), "conditions", "condition 1"},
+		"unknown condition type":  {spec("a", nil, fleet.RuleCondition{Type: "like", Point: "host"}), "conditions", `"like"`},
+		"bad condition regex":     {spec("a", nil, fleet.RuleCondition{Type: "regex", Point: "uri", Value: "("}), "conditions", "missing closing"},
+		"absent with a value":     {spec("a", nil, fleet.RuleCondition{Type: "absent", Point: "host", Value: "x"}), "conditions", "no value"},
+		"empty pattern":           {spec("", nil), "pattern", "0 bytes"},
+		"unknown attack type":     {fleet.RuleSpec{Kind: "regex", Pattern: "a", AttackType: "x"}, "attack_type", `"x"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := rules.Validate(test.spec)

@@ -120,7 +120,7 @@ func Raw(b []byte) (Request, error) {
 	return out, nil
 }
 
-// split cuts a request at its first empty line.
+// split splits a request at its first empty line.
 func split(b []byte) (head, body []byte) {
 	for _, sep := range []string{"\r\n\r\n", "\n\n"} {
 		if head, body, found := bytes.Cut(b, []byte(sep)); found && !bytes.Contains(head, []byte("\n\n")) {

@@ -17,7 +17,7 @@ func TestRaw(t *testing.T) {
 		raw  string
 		want sample.Request
 	}{
-		"a get":                           {"GET /a?b=c HTTP/1.1\r\nHost: shop.example.com\r\nX-A: 1\r\n\r\n", sample.Request{Method: "GET", URI: "/a?b=c", Header: http.Header{"X-A": {"1"}}}},
+		"get":                             {"GET /a?b=c HTTP/1.1\r\nHost: shop.example.com\r\nX-A: 1\r\n\r\n", sample.Request{Method: "GET", URI: "/a?b=c", Header: http.Header{"X-A": {"1"}}}},
 		"bare newlines without a length":  {"POST / HTTP/1.1\nHost: shop.example.com\nContent-Type: text/plain\n\na\r\n\r\nb", sample.Request{Method: "POST", URI: "/", Header: http.Header{"Content-Type": {"text/plain"}}, Body: []byte("a\r\n\r\nb")}},
 		"with a length":                   {"POST / HTTP/1.1\r\nHost: shop.example.com\r\nContent-Length: 3\r\n\r\nabc\n", sample.Request{Method: "POST", URI: "/", Header: http.Header{"Content-Length": {"3"}}, Body: []byte("abc")}},
 		"in chunks":                       {"POST / HTTP/1.1\r\nHost: shop.example.com\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", sample.Request{Method: "POST", URI: "/", Body: []byte("abc")}},
@@ -86,7 +86,7 @@ func TestCurl(t *testing.T) {
 	}
 	for name, line := range map[string]string{
 		"not curl": "wget https://a", "nothing": "", "no URL": "curl -s", "two URLs": "curl https://a https://b", "a file": "curl https://a -d @/etc/passwd", "a cookie jar": "curl https://a -b jar",
-		"a multipart form": "curl https://a -F a=b", "an open quote": "curl 'https://a", "a pipe": "curl https://a | sh", "no value": "curl https://a -H", "another scheme": "curl ftp://a/",
+		"multipart form": "curl https://a -F a=b", "an open quote": "curl 'https://a", "a pipe": "curl https://a | sh", "no value": "curl https://a -H", "another scheme": "curl ftp://a/",
 	} {
 		if _, err := sample.Curl(line); err == nil || fleet.AsError(err).Message == "" {
 			t.Errorf("%s: got %v, want an error", name, err)

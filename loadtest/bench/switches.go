@@ -51,7 +51,7 @@ func parseSwitches(id fleet.NodeID, log string) (out []Switch, err error) {
 		msg, attrs := m[2]+m[3], strings.Fields(m[4])
 		has := func(field string) bool { return slices.Contains(attrs, field) }
 		switch {
-		case msg == "assignment" && has("step=switch"):
+		case msg == "received assignment" && has("step=switch"):
 			pending, first = Switch{Node: id, Assigned: at}, len(out)
 			for _, f := range attrs {
 				if v, ok := strings.CutPrefix(f, "release="); ok {
@@ -61,7 +61,7 @@ func parseSwitches(id fleet.NodeID, log string) (out []Switch, err error) {
 		case msg == "worker started" && !pending.Assigned.IsZero() && has("release="+pending.Release):
 			out = append(out, pending)
 		case msg == "release committed", msg == "rolling back to the previous release",
-			msg == "release" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
+			msg == "release state changed" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
 			for i := first; i < len(out); i++ {
 				if out[i].Done.IsZero() {
 					out[i].Done = at

@@ -52,7 +52,7 @@ type ExternalAccount struct {
 	MACKey string // base64url-encoded, as issued by the CA
 }
 
-// Options configure an Issuer.
+// Options configures an Issuer.
 type Options struct {
 	// Directory is the URL of the CA's ACME directory. It is required.
 	Directory string

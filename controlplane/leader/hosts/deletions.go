@@ -28,7 +28,7 @@ const (
 // DeletionTimeout is the longest time that a live node can delay the deletion of a host.
 const DeletionTimeout = 10 * time.Minute
 
-// hostManifestKinds lists the manifest kinds whose bundles contain host names.
+// hostManifestKinds lists the manifest kinds whose bundles contain hostnames.
 var hostManifestKinds = []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestCerts}
 
 // DeletionLoop completes the deletion of hosts. A retired host keeps its name until every live node of its group has

@@ -37,7 +37,7 @@ var placements = []struct {
 	{"json, base64", "", func(p string) request {
 		return place("json", "blob", base64.StdEncoding.EncodeToString([]byte(p)))
 	}},
-	{"json called text", "", func(p string) request {
+	{"json labeled as text", "", func(p string) request {
 		r := place("json", "user.name", p)
 		r.kind = "text/plain"
 		return r

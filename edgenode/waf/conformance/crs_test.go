@@ -45,7 +45,7 @@ type knownFailure struct {
 // The threshold is 1, so that every scoring match produces an event.
 func TestCRSSuite(t *testing.T) {
 	if testing.Short() {
-		t.Skip("thousands of requests")
+		t.Skip("slow: sends thousands of requests")
 	}
 	suite := readSuite(t)
 	if raceEnabled {

@@ -86,7 +86,7 @@ func total(groups map[string]tally) tally {
 // profile and the held-out corpora, and logs the tables of docs/detection.md and each misclassified request.
 func TestTunedProfile_BlockRates(t *testing.T) {
 	if testing.Short() {
-		t.Skip("thousands of requests")
+		t.Skip("slow: sends thousands of requests")
 	}
 	tuned := newEdge(t, waf.Options{}, fleet.ModeBlock)
 	var stock *edge

@@ -58,17 +58,17 @@ func TestParse_KeepsDefaults(t *testing.T) {
 
 func TestParse_LocatesDecodeErrors(t *testing.T) {
 	for name, tc := range map[string]struct{ content, field, wantPrefix string }{
-		"an unknown field":       {"name: a\nnick: b\n", "", `c.yaml:2: unknown field "nick"`},
-		"a nested unknown field": {"name: a\nwaf:\n  paranoia: 1\n  paranoid: 2\n", "", `c.yaml:4: unknown field "paranoid"`},
-		"a duplicate field":      {"name: a\nname: b\n", "", "c.yaml:2"},
-		"text for a number":      {"name: a\nwaf:\n  paranoia: high\n", "paranoia", "c.yaml:3: paranoia: "},
-		"a list for text":        {"name: [a]\n", "name", "c.yaml:1: name: "},
-		"an invalid duration":    {"name: a\ntimeout: soon\n", "timeout", "c.yaml:2: timeout: "},
-		"a top-level list":       {"- a\n", "", "c.yaml"},
-		"a tab":                  {"waf:\n\tparanoia: 1\n", "", "c.yaml:2"},
-		"an unterminated quote":  {"name: \"a\n", "", "c.yaml:1"},
-		"a second document":      {"name: a\n---\nname: b\n", "", "c.yaml"},
-		"binary data":            {"name: \x00\x01\xff\n", "", "c.yaml"},
+		"unknown field":        {"name: a\nnick: b\n", "", `c.yaml:2: unknown field "nick"`},
+		"nested unknown field": {"name: a\nwaf:\n  paranoia: 1\n  paranoid: 2\n", "", `c.yaml:4: unknown field "paranoid"`},
+		"duplicate field":      {"name: a\nname: b\n", "", "c.yaml:2"},
+		"text for a number":    {"name: a\nwaf:\n  paranoia: high\n", "paranoia", "c.yaml:3: paranoia: "},
+		"list for text":        {"name: [a]\n", "name", "c.yaml:1: name: "},
+		"invalid duration":     {"name: a\ntimeout: soon\n", "timeout", "c.yaml:2: timeout: "},
+		"top-level list":       {"- a\n", "", "c.yaml"},
+		"tab":                  {"waf:\n\tparanoia: 1\n", "", "c.yaml:2"},
+		"unterminated quote":   {"name: \"a\n", "", "c.yaml:1"},
+		"a second document":    {"name: a\n---\nname: b\n", "", "c.yaml"},
+		"binary data":          {"name: \x00\x01\xff\n", "", "c.yaml"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var c config
@@ -90,15 +90,15 @@ func TestParse_LocatesDecodeErrors(t *testing.T) {
 func TestParse_LocatesCheckErrors(t *testing.T) {
 	content := []byte("name: a\n\nwaf:\n  # how strict\n  paranoia: 9\nlisten:\n  - a\n  - b\n")
 	for field, wantPrefix := range map[string]string{
-		"waf.paranoia": "c.yaml:5: waf.paranoia: 9 is too much",
-		"name":         "c.yaml:1: name: 9 is too much",
-		"listen[1]":    "c.yaml:8: listen[1]: 9 is too much",
-		"waf.missing":  "c.yaml:1: waf.missing: 9 is too much",
+		"waf.paranoia": "c.yaml:5: waf.paranoia: 9 is too large",
+		"name":         "c.yaml:1: name: 9 is too large",
+		"listen[1]":    "c.yaml:8: listen[1]: 9 is too large",
+		"waf.missing":  "c.yaml:1: waf.missing: 9 is too large",
 		"":             "c.yaml:1: ",
 		"$[*..":        "c.yaml:1: ",
 	} {
 		var c config
-		err := configfile.Parse("c.yaml", content, &c, func() error { return fleet.Invalid(field, "9 is too much") })
+		err := configfile.Parse("c.yaml", content, &c, func() error { return fleet.Invalid(field, "9 is too large") })
 		var e *fleet.Error
 		if !errors.As(err, &e) || !strings.HasPrefix(e.Message, wantPrefix) || e.Field != field {
 			t.Errorf("%q: %v", field, err)
@@ -109,7 +109,7 @@ func TestParse_LocatesCheckErrors(t *testing.T) {
 	if err == nil || strings.Contains(err.Error(), "\n") {
 		t.Errorf("more than one line: %q", err)
 	}
-	other := errors.New("disk on fire")
+	other := errors.New("disk failure")
 	if err := configfile.Parse("c.yaml", content, &c, func() error { return other }); !errors.Is(err, other) {
 		t.Errorf("got %v, want the check's error", err)
 	}

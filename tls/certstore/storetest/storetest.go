@@ -110,7 +110,7 @@ func testConcurrentWriters(t *testing.T, first, second certmagic.Storage) {
 	for i, s := range []certmagic.Storage{first, second, first, second} {
 		wg.Go(func() {
 			for n := range 5 {
-				if err := s.Store(t.Context(), "concurrent/x", fmt.Appendf(nil, "%d of writer %d", n, i)); err != nil {
+				if err := s.Store(t.Context(), "concurrent/x", fmt.Appendf(nil, "value %d from writer %d", n, i)); err != nil {
 					t.Error(err)
 				}
 			}

@@ -16,7 +16,7 @@ var (
 	notID   = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
-// anchors are the ids that headings get where the documents are read.
+// anchors returns the GitHub-style anchor IDs of the headings in markdown.
 func anchors(markdown string) (out []string) {
 	for _, h := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(markdown, ""), -1) {
 		out = append(out, strings.ReplaceAll(notID.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
@@ -24,7 +24,7 @@ func anchors(markdown string) (out []string) {
 	return out
 }
 
-func TestLinksBetweenDocumentsLeadSomewhere(t *testing.T) {
+func TestDocs_RelativeLinksResolve(t *testing.T) {
 	files, err := filepath.Glob("*.md")
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestLinksBetweenDocumentsLeadSomewhere(t *testing.T) {
 			if path != "" {
 				target = filepath.Join(filepath.Dir(file), path)
 				if content, err = os.ReadFile(target); err != nil && !isDir(target) {
-					t.Errorf("%s: link %s: there is no %s", file, l[1], target)
+					t.Errorf("%s: link %s: %s does not exist", file, l[1], target)
 					continue
 				}
 			}
@@ -62,7 +62,7 @@ func TestLinksBetweenDocumentsLeadSomewhere(t *testing.T) {
 		}
 	}
 	if checked < 20 {
-		t.Errorf("only %d links were found: the test proves nothing", checked)
+		t.Errorf("checked %d links, want at least 20", checked)
 	}
 }
 

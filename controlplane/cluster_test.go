@@ -98,7 +98,7 @@ func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster 
 	for i := 2; i <= n; i++ {
 		c.join(newConfig(t, fmt.Sprintf("m%d", i), c.kek))
 	}
-	c.await("all members vote", func() bool {
+	c.await("all members are voters", func() bool {
 		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		voters := 0
 		for _, m := range s.Members {
@@ -185,7 +185,7 @@ var eventually = testenv.Poller{Timeout: testTimeout, Interval: 50 * time.Millis
 func (c *cluster) leader() int {
 	c.t.Helper()
 	leader := -1
-	c.await("there is a leader", func() bool {
+	c.await("a leader is elected", func() bool {
 		s, err := c.client().GetCluster(c.t.Context(), client.ClusterOptions{})
 		for i, m := range c.members {
 			if err == nil && m.config.Member == s.Leader {

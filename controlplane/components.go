@@ -112,7 +112,7 @@ func (m *member) startConsensus(ctx context.Context) (err error) {
 		TLS: m.identity.APIClientTLS, Logger: m.tel.Logger,
 	}
 	m.components.Start(ctx, "announce", announcer.Run)
-	m.components.Start(ctx, "expulsion", m.raft.DisconnectRemoved)
+	m.components.Start(ctx, "disconnect-removed", m.raft.DisconnectRemoved)
 	return nil
 }
 
@@ -122,11 +122,11 @@ func (m *member) startReleases(ctx context.Context) error {
 		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail", m.sandbox.Detail)
 	}
 	m.releases = releases.NewStore(releases.Options{
-		Member: m.config.Member, FilesDir: m.dir.Path("releases"), BinariesDir: m.dir.Path("programs"),
+		Member: m.config.Member, FilesDir: m.dir.Path("releases"), BinariesDir: m.dir.Path("binaries"),
 		State: m.state, Voters: m.raft.Voters, Peer: m.peers.Client, Fetch: m.peers.Fetch, Logger: m.tel.Logger, Now: utcNow,
 	})
 	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{Path: m.config.Edgenode, State: m.state, Binaries: m.releases.Binaries})
-	m.components.Start(ctx, "programs", m.releases.Binaries.Run)
+	m.components.Start(ctx, "binaries", m.releases.Binaries.Run)
 	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.releases.ListedDigest, Logger: m.tel.Logger, Now: utcNow}
 	m.components.Start(ctx, "rollouts", m.rollouts.TrackWaves)
 	m.components.Start(ctx, "releases", m.releases.Files.Run)

@@ -51,7 +51,7 @@ func TestConsul(t *testing.T) {
 
 	t.Run("join through Consul", func(t *testing.T) {
 		health(members, map[string]string{"m1": "passing"})
-		s.Register("stranger", members, strings.Split(s.Address, ":")[0], 8500) // not a member, so the CA pin rejects it
+		s.Register("unknown", members, strings.Split(s.Address, ":")[0], 8500) // not a member, so the CA pin rejects it
 		tok, err := c.client().CreateJoinToken(t.Context(), apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
@@ -66,7 +66,7 @@ func TestConsul(t *testing.T) {
 		if text := strings.Join(lines, "\n"); strings.Contains(text, strings.Split(tok.Secret, ".")[2]) {
 			t.Errorf("progress output contains the token: %s", text)
 		}
-		s.Deregister("stranger")
+		s.Deregister("unknown")
 		c.run(second)
 		health(members, map[string]string{"m1": "passing", "m2": "passing"})
 	})
@@ -109,7 +109,7 @@ func TestConsul(t *testing.T) {
 				t.Logf("%+v", got)
 			}
 		}()
-		c.await("the host has the instances", func() bool {
+		c.await("the host has the discovered instances", func() bool {
 			got = services()
 			var urls []string
 			for _, s := range got {
@@ -144,7 +144,7 @@ func TestConsul(t *testing.T) {
 
 	t.Run("Consul outage", func(t *testing.T) {
 		s.Kill()
-		c.await("the check warns", func() bool {
+		c.await("the check reports a warning", func() bool {
 			p, err := c.client().CheckCluster(t.Context())
 			return err == nil && slices.ContainsFunc(p, func(k fleet.Check) bool {
 				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes are unaffected")

@@ -154,7 +154,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	}
 	kms := &fakeKMS{file: c.kek, failure: fleet.NewError(fleet.ErrUnavailable, "kms", "the service answers 503")}
 	m2 := c.runWithProvider(cfg, kms)
-	c.await("both members vote", func() bool {
+	c.await("both members are voters", func() bool {
 		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m apiv1.MemberStatus) bool { return m.Suffrage != "voter" })
 	})
@@ -162,7 +162,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	// The provider is down at startup. The member still votes and serves reads, and the other member signs.
 	c.awaitKEKStatus(m2, "0", "0", "the key management service", "the service answers 503", "copy the key from another member", "retrying every 200ms")
 	tenant(t, c.at(0), "red")
-	c.await("the member reads", func() bool {
+	c.await("the member serves reads", func() bool {
 		got, err := c.at(1).GetTenant(t.Context(), "red")
 		return err == nil && got.ID == "red"
 	})
@@ -200,7 +200,7 @@ func TestKEKProvider_Outage(t *testing.T) {
 	kms.file = right
 	kms.mu.Unlock()
 	c.awaitKEKStatus(m2, "1", "1")
-	c.await("the cluster sees its key", func() bool {
+	c.await("the cluster reports the member's key", func() bool {
 		s, err := c.client().GetKEKStatus(t.Context())
 		return err == nil && len(s.Members) == 2 && slices.Equal(s.Members[0].Keys, s.Members[1].Keys)
 	})
@@ -229,8 +229,8 @@ func TestKEKProvider_InvalidKeyIsFatal(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	c.members[0].stop(t)
-	kms := &fakeKMS{failure: fleet.Invalid("kek", "this is no key")}
-	if err := controlplane.RunWith(t.Context(), c.members[0].config, kek.NewSource(kms, kek.PollInterval), t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "this is no key") {
+	kms := &fakeKMS{failure: fleet.Invalid("kek", "not a key")}
+	if err := controlplane.RunWith(t.Context(), c.members[0].config, kek.NewSource(kms, kek.PollInterval), t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "not a key") {
 		t.Errorf("RunWith() = %v, want ErrInvalid", err)
 	}
 }

@@ -77,7 +77,7 @@ func (m *member) addKEKLoops(loops *leader.Loops) {
 	loops.Add("integrations", m.integrations.Run)
 	loops.Add("incidents", m.incidents.Run)
 	loops.Add("manifests", publish.Run)
-	loops.Add("reseal", reencrypt.Run)
+	loops.Add("reencrypt", reencrypt.Run)
 	loops.Add("epochs", epochs.Run)
 	loops.Add("deletions", deletions.Run)
 	loops.Add("canary", m.canary.Run)

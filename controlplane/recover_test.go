@@ -42,7 +42,7 @@ func (c *cluster) snapshot() []byte {
 func (c *cluster) awaitStatus() apiv1.ClusterStatus {
 	c.t.Helper()
 	var s apiv1.ClusterStatus
-	c.await("there is a leader", func() bool {
+	c.await("a leader is elected", func() bool {
 		var err error
 		s, err = c.client().GetCluster(c.t.Context(), client.ClusterOptions{Hash: true})
 		return err == nil && s.Leader != ""
@@ -132,7 +132,7 @@ func TestRecover(t *testing.T) {
 	c.run(first)
 	c.awaitStatus()
 	c.join(newConfig(t, "m4", c.kek))
-	c.await("the newcomer has the same state", func() bool {
+	c.await("the new member has the same state", func() bool {
 		one, err := c.at(0).GetCluster(t.Context(), client.ClusterOptions{Hash: true})
 		if err != nil {
 			return false
@@ -196,7 +196,7 @@ func TestInitFromSnapshot(t *testing.T) {
 	c.token = out.Token
 	c.addTenant("new")
 	c.join(newConfig(t, "m8", c.kek))
-	c.await("two members vote", func() bool {
+	c.await("two members are voters", func() bool {
 		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && len(s.Members) == 2 && s.Members[0].Suffrage == "voter" && s.Members[1].Suffrage == "voter"
 	})

@@ -113,7 +113,7 @@ func (w *simulation) settle() (output []string) {
 			return output
 		}
 	}
-	w.violation = fmt.Errorf("the rollout does not settle")
+	w.violation = fmt.Errorf("the rollout did not converge")
 	return output
 }
 
@@ -241,7 +241,7 @@ func (w *simulation) stepNode(id fleet.NodeID, fail bool) bool {
 	case o.Step == fleet.StepCancel && fresh:
 		h.State = ""
 	case o.Step == fleet.StepStage && fresh && fail:
-		h.State, h.Reason = fleet.SupervisorRejected, "it does not load"
+		h.State, h.Reason = fleet.SupervisorRejected, "failed to load"
 	case o.Step == fleet.StepStage && fresh:
 		h.State = fleet.SupervisorStaged
 	case o.Step != fleet.StepSwitch:

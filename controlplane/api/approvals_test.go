@@ -72,7 +72,7 @@ func TestApproval_RequiresSecondUser(t *testing.T) {
 	f.at(0, alice).call("POST", "/v1/tokens", apiv1.TokenCreate{User: "bob"}).want(201).into(&bobs)
 	var rotated apiv1.TokenCreated
 	f.at(0, bobs.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&rotated)
-	analyst := f.userToken("ann", "", "analyst")
+	analyst := f.userToken("analyst1", "", "analyst")
 	for name, token := range map[string]string{
 		"herself": alice, "herself with another token": second.Secret, "a token she created for another user": rotated.Secret,
 		"a service token": f.operator, "a user without the permission": analyst,
@@ -268,8 +268,8 @@ func TestApproval_RejectsSockPuppets(t *testing.T) {
 	}
 	eve := puppet("eve", alice)
 	mallory := puppet("mallory", eve)
-	mia := puppet("mia", alice)
-	zoe := puppet("zoe", bob)
+	carol := puppet("carol", alice)
+	dave := puppet("dave", bob)
 	n := 0
 	for name, test := range map[string]struct {
 		requester, approver string
@@ -278,8 +278,8 @@ func TestApproval_RejectsSockPuppets(t *testing.T) {
 		"approver introduced by requester": {alice, eve, 403},
 		"requester introduced by approver": {eve, alice, 403},
 		"transitive introduction":          {alice, mallory, 403},
-		"same introducer":                  {mallory, mia, 403},
-		"different introducers":            {eve, zoe, 200},
+		"same introducer":                  {mallory, carol, 403},
+		"different introducers":            {eve, dave, 200},
 		"both predate two-person approval": {alice, bob, 200},
 	} {
 		n++

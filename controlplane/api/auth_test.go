@@ -155,19 +155,19 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 			}
 			// Callers keep their identity, and their requests are not treated as forwarded.
 			if got := spoof("", n2).call("POST", "/v1/edge/poll", report("n1")); got.status != 403 {
-				t.Errorf("%s: n2 reports for n1: %d %s", name, got.status, got.body)
+				t.Errorf("%s: n2 reporting for n1: got %d %s", name, got.status, got.body)
 			}
 			if got := spoof("", n2).call("POST", "/v1/cluster/announce", announce); got.status != 403 {
 				t.Errorf("%s: n2 announces m1: %d %s", name, got.status, got.body)
 			}
 			if got := spoof("", n1).call("POST", "/v1/edge/poll", report("n1")); got.status != 200 {
-				t.Errorf("%s: n1 reports for itself: %d %s", name, got.status, got.body)
+				t.Errorf("%s: n1 reporting for itself: got %d %s", name, got.status, got.body)
 			}
 			if got := spoof(red).call("GET", "/v1/tenants/red", nil); got.status != 200 {
-				t.Errorf("%s: red reads itself: %d %s", name, got.status, got.body)
+				t.Errorf("%s: red reading its own tenant: got %d %s", name, got.status, got.body)
 			}
 			if got := spoof(red).call("GET", "/v1/tenants", nil); got.status != 403 {
-				t.Errorf("%s: red reads all: %d %s", name, got.status, got.body)
+				t.Errorf("%s: red listing all tenants: got %d %s", name, got.status, got.body)
 			}
 			drain(f.reports)
 		}

@@ -150,7 +150,7 @@ func TestEventLedger(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if got := read(red, "?node=n2"); len(got) != 1 {
-		t.Errorf("of one node: %+v", got)
+		t.Errorf("filtered by node: got %+v", got)
 	}
 	var all []fleet.EventLedger
 	cursor := ""
@@ -160,7 +160,7 @@ func TestEventLedger(t *testing.T) {
 		all, cursor = append(all, p.Items...), p.Next
 	}
 	if len(all) != 4 || cursor != "" || all[0].Tenant != "blue" || all[3].Tenant != "red" || all[3].Node != "n2" {
-		t.Errorf("pages of an operator: %+v, then %q", all, cursor)
+		t.Errorf("operator pages: got %+v, next cursor %q", all, cursor)
 	}
 	f.at(0, blue).call("GET", path+"?tenant=red", nil).want(404)
 	f.at(0, "").call("GET", path, nil).want(401)
@@ -185,7 +185,7 @@ func TestEventPeers_MembersOnly(t *testing.T) {
 	}
 	member.call("GET", inventory+"?node=n1&boot=b1", nil).want(200).into(&boots)
 	if len(boots.Items) != 0 {
-		t.Errorf("after the last: %+v", boots)
+		t.Errorf("after the last page: got %+v", boots)
 	}
 	var got events.Part
 	member.call("GET", part, nil).want(200).into(&got)

@@ -192,9 +192,9 @@ func TestHost_TLSAndForwarding(t *testing.T) {
 		"origin CA is not a CA":         {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
 		"client CA without client auth": {TLS: &fleet.HostTLS{ClientCA: ca}},
 		"health check without path":     {Forwarding: &fleet.Forwarding{Health: fleet.HealthCheck{IntervalSeconds: 5}}},
-		"an upgrade to h2c":             {Forwarding: &fleet.Forwarding{UpgradeProtocols: []string{"H2C"}}},
-		"a negative body size":          {Forwarding: &fleet.Forwarding{MaxBodyBytes: -1}},
-		"a private origin":              {Origins: &[]fleet.Origin{{URL: "h2c://10.0.0.1"}}},
+		"upgrade to h2c":                {Forwarding: &fleet.Forwarding{UpgradeProtocols: []string{"H2C"}}},
+		"negative body size":            {Forwarding: &fleet.Forwarding{MaxBodyBytes: -1}},
+		"private origin":                {Origins: &[]fleet.Origin{{URL: "h2c://10.0.0.1"}}},
 		"link-local origin via NAT64":   {Origins: &[]fleet.Origin{{URL: "h2c://[64:ff9b::a9fe:a9fe]"}}},
 	} {
 		if a := acme.with("If-Match", "*").call("PATCH", path, change); a.status != 422 {

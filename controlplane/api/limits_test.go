@@ -143,7 +143,7 @@ func TestNodeLimiter_ReservesCapacity(t *testing.T) {
 	f, release := saturateNodeSlots(t, slots)
 	late := f.at(0, "", f.nodeCert("n4"))
 	rejected := map[string]response{
-		"a poll":        late.call("POST", "/v1/edge/poll", report("n4")),
+		"poll":          late.call("POST", "/v1/edge/poll", report("n4")),
 		"a blob":        late.call("GET", "/v1/edge/blobs/sha256:"+strings.Repeat("0", 64), nil),
 		"an enrollment": f.at(0, "").call("POST", "/v1/edge/enroll", enrollment(t, "efn1.a.b.c")),
 		"a renewal":     f.at(0, "").call("POST", "/v1/edge/renew", map[string]string{}),

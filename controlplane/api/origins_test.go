@@ -75,12 +75,12 @@ func TestOriginCert_SetAndDelete(t *testing.T) {
 
 	chain, key := clientCert(t, nil)
 	var got fleet.OriginCert
-	acme.with("Edgefleet-Reason", "the origin wants one").call("POST", path+"/certificate", apiv1.OriginCertSet{Origin: origin, Certificate: "comment\n" + chain, Key: key}).want(200).into(&got)
+	acme.with("Edgefleet-Reason", "origin requires mTLS").call("POST", path+"/certificate", apiv1.OriginCertSet{Origin: origin, Certificate: "comment\n" + chain, Key: key}).want(200).into(&got)
 	if got.Generation != 1 || got.Chain != chain || got.Subject != "CN=edge.acme.example" || got.Issuer != "CN=origins" || got.Serial != "4d" || len(got.SPKI) != 64 || time.Until(got.NotAfter) > time.Hour {
 		t.Errorf("%+v", got)
 	}
 	last := f.audit()[len(f.audit())-1]
-	if last.Operation != "origin_cert_put" || last.Object != "origin_certificate/www.acme.example" || last.Reason != "the origin wants one" {
+	if last.Operation != "origin_cert_put" || last.Object != "origin_certificate/www.acme.example" || last.Reason != "origin requires mTLS" {
 		t.Errorf("%+v", last)
 	}
 
@@ -92,10 +92,10 @@ func TestOriginCert_SetAndDelete(t *testing.T) {
 	listed := acme.call("GET", path, nil).want(200).body
 	for what, text := range map[string]string{"the state": stored.String(), "the response": string(listed)} {
 		if !strings.Contains(text, got.SPKI) {
-			t.Errorf("%s does not have the certificate", what)
+			t.Errorf("%s does not contain the certificate", what)
 		}
 		if strings.Contains(text, "PRIVATE KEY") || strings.Contains(text, base64.StdEncoding.EncodeToString(block.Bytes)) || strings.Contains(text, strings.Split(key, "\n")[1]) {
-			t.Errorf("%s has the key", what)
+			t.Errorf("%s contains the private key", what)
 		}
 	}
 	rec, _ := f.members[0].state.Read().OriginCert("www.acme.example", origin)
@@ -143,22 +143,22 @@ func TestOriginCert_Validation(t *testing.T) {
 		status int
 		want   string
 	}{
-		"mismatched key":               {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not match the first certificate"},
-		"a chain in the wrong order":   {apiv1.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not match the first certificate"},
-		"unrelated CA":                 {apiv1.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
-		"an expired certificate":       {changed(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), 422, "expired at"},
-		"not yet valid":                {changed(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(30 * time.Minute) }), 422, "not valid before"},
-		"server certificate":           {changed(func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }), 422, "clientAuth"},
-		"CA certificate":               {changed(func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), 422, "is a CA certificate"},
-		"a weak key":                   {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
-		"a key on a small curve":       {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
-		"a key among the certificates": {apiv1.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "include a private key"},
-		"no key":                       {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "provide the private key"},
-		"an encrypted key":             {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
-		"no certificate":               {apiv1.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
-		"too long a chain":             {apiv1.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
-		"unknown origin":               {apiv1.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
-		"an origin without TLS":        {apiv1.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
+		"mismatched key":             {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not match the first certificate"},
+		"chain in the wrong order":   {apiv1.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not match the first certificate"},
+		"unrelated CA":               {apiv1.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
+		"an expired certificate":     {changed(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), 422, "expired at"},
+		"not yet valid":              {changed(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(30 * time.Minute) }), 422, "not valid before"},
+		"server certificate":         {changed(func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }), 422, "clientAuth"},
+		"CA certificate":             {changed(func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), 422, "is a CA certificate"},
+		"weak key":                   {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
+		"key on a small curve":       {apiv1.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
+		"key among the certificates": {apiv1.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "include a private key"},
+		"no key":                     {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "provide the private key"},
+		"encrypted key":              {apiv1.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
+		"no certificate":             {apiv1.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
+		"chain too long":             {apiv1.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
+		"unknown origin":             {apiv1.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
+		"origin without TLS":         {apiv1.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := acme.call("POST", "/v1/tenants/acme/hosts/www.acme.example/origins/certificate", tc.in).want(tc.status)

@@ -286,9 +286,9 @@ func TestRolloutStart_CriticalFinding(t *testing.T) {
 	}
 	start.IgnoreFindings = true
 	op.call("POST", "/v1/rollouts", start).want(422)
-	op.with("Edgefleet-Reason", "it closes a worse one").call("POST", "/v1/rollouts", start).want(201)
+	op.with("Edgefleet-Reason", "fixes a more severe issue").call("POST", "/v1/rollouts", start).want(201)
 	last := f.audit()[len(f.audit())-1]
-	if last.Reason != "it closes a worse one" || !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
+	if last.Reason != "fixes a more severe issue" || !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("got audit entry %s: %s", last.Reason, last.After)
 	}
 	op.call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(422)

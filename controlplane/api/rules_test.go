@@ -154,12 +154,12 @@ func TestRuleImpact(t *testing.T) {
 		// want is the number of hits, and events the number of events.
 		want, events int
 	}{
-		"the type":             {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}}, 11, 2},
-		"the type at a point":  {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"post"}}}, 1, 1},
-		"at any parameter":     {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"get_all"}}}, 10, 1},
-		"the rule":             {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}, 1, 1},
-		"the rule at a branch": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}}}, 2, 2},
-		"another rule":         {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
+		"the type":         {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}}, 11, 2},
+		"type at a point":  {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"post"}}}, 1, 1},
+		"at any parameter": {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"get_all"}}}, 10, 1},
+		"the rule":         {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}, 1, 1},
+		"rule at a branch": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}}}, 2, 2},
+		"another rule":     {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
 	} {
 		var got apiv1.RuleImpactResult
 		acme.call("POST", "/v1/tenants/acme/rules/impact", apiv1.RuleImpact{Spec: test.spec}).want(200).into(&got)
@@ -233,10 +233,10 @@ func TestChangeStatus(t *testing.T) {
 	f.propose(command.HostObserve{Name: "www.acme.example", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}})
 	op.call("POST", "/v1/groups/default/canary", apiv1.CanarySet{BakeSeconds: 5}).want(200)
 	acme.call("POST", path+"/rules", apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackSQLi}}).want(201)
-	f.propose(command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Reason: "it is bad"}}})
+	f.propose(command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Reason: "invalid rule"}}})
 	var rule apiv1.RuleView
 	acme.call("GET", path+"/rules/r1", nil).want(200).into(&rule)
-	if c := rule.Change; c == nil || c.State != fleet.RolloutStopped || c.Reason != "it is bad" || c.Node != "n1" {
+	if c := rule.Change; c == nil || c.State != fleet.RolloutStopped || c.Reason != "invalid rule" || c.Node != "n1" {
 		t.Errorf("got rule change %+v", c)
 	}
 	var host apiv1.HostView

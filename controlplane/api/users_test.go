@@ -155,44 +155,44 @@ func TestAuthorize_NoPrivilegeEscalation(t *testing.T) {
 	// May manage users and tokens, but not hosts.
 	limited := []fleet.Permission{fleet.PermUsersRead, fleet.PermUsersWrite, fleet.PermTokensRead, fleet.PermTokensWrite}
 	f.op().call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "manager", Permissions: limited}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "mia", Roles: []fleet.RoleName{"manager"}}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "adam", Roles: []fleet.RoleName{"administrator"}}).want(201)
-	var adams apiv1.TokenCreated
-	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "adam"}).want(201).into(&adams)
-	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(201).into(&manager)
-	mia := f.at(0, manager.Secret)
+	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "manager1", Roles: []fleet.RoleName{"manager"}}).want(201)
+	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "admin1", Roles: []fleet.RoleName{"administrator"}}).want(201)
+	var adminToken apiv1.TokenCreated
+	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "admin1"}).want(201).into(&adminToken)
+	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1"}).want(201).into(&manager)
+	asManager := f.at(0, manager.Secret)
 	for name, got := range map[string]response{
-		"create user with stronger role":    mia.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
-		"grant self a stronger role":        mia.call("PATCH", "/v1/tenants/red/users/mia", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
-		"create stronger role":              mia.call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
-		"create unrestricted service token": mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}),
-		"create stronger service token":     mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
-		"create administrator token":        mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "adam"}),
-		"delete administrator":              mia.call("DELETE", "/v1/tenants/red/users/adam", nil),
-		"disable administrator":             mia.call("POST", "/v1/tenants/red/users/adam/disable", nil),
-		"revoke stronger token":             mia.call("DELETE", "/v1/tenants/red/tokens/"+string(adams.ID), nil),
-		"create operator user":              mia.call("POST", "/v1/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
+		"create user with stronger role":    asManager.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
+		"grant self a stronger role":        asManager.call("PATCH", "/v1/tenants/red/users/manager1", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
+		"create stronger role":              asManager.call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
+		"create unrestricted service token": asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}),
+		"create stronger service token":     asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
+		"create administrator token":        asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "admin1"}),
+		"delete administrator":              asManager.call("DELETE", "/v1/tenants/red/users/admin1", nil),
+		"disable administrator":             asManager.call("POST", "/v1/tenants/red/users/admin1/disable", nil),
+		"revoke stronger token":             asManager.call("DELETE", "/v1/tenants/red/tokens/"+string(adminToken.ID), nil),
+		"create operator user":              asManager.call("POST", "/v1/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
 	} {
 		if got.status != 403 {
 			t.Errorf("%s: got %d %s, want 403", name, got.status, got.body)
 		}
 	}
-	mia.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "max", Roles: []fleet.RoleName{"manager"}}).want(201)
+	asManager.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "manager2", Roles: []fleet.RoleName{"manager"}}).want(201)
 
 	// A restricted token cannot create or rotate to a broader token.
 	var narrow, rotated apiv1.TokenCreated
-	mia.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
+	asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
 	var who apiv1.Whoami
 	f.at(0, narrow.Secret).call("GET", "/v1/whoami", nil).want(200).into(&who)
 	if diff := cmp.Diff([]fleet.Permission{fleet.PermTokensWrite}, who.Permissions); diff != "" {
-		t.Error(diff) // mia lacks hosts:write
+		t.Error(diff) // manager1 lacks hosts:write
 	}
-	f.at(0, narrow.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(403)
+	f.at(0, narrow.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1"}).want(403)
 	f.at(0, narrow.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{}).want(201).into(&rotated)
 	f.at(0, rotated.Secret).call("GET", "/v1/tenants/red/users", nil).want(403)
 	// Removing a role also affects existing tokens.
-	f.op().call("PATCH", "/v1/tenants/red/users/mia", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"read_only"}}).want(200)
-	f.at(0, rotated.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "mia"}).want(403)
+	f.op().call("PATCH", "/v1/tenants/red/users/manager1", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"read_only"}}).want(200)
+	f.at(0, rotated.Secret).call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1"}).want(403)
 }
 
 func TestTokenCreate_Lifetime(t *testing.T) {
@@ -289,7 +289,7 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 		f.members[i].api.SetStreamIntervals(time.Hour, time.Hour)
 	}
 	carol := f.userToken("carol", "red", "analyst")
-	adam := f.userToken("adam", "red", "administrator")
+	tenantAdmin := f.userToken("admin1", "red", "administrator")
 	var streams []<-chan string
 	for i := range f.members {
 		lines, _ := f.at(i, carol).stream("/v1/tenants/red/events:tail")
@@ -297,7 +297,7 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 		streams = append(streams, lines)
 	}
 	var ended apiv1.UserRevoked
-	f.at(1, adam).call("POST", "/v1/tenants/red/users/carol/disable", nil).want(200).into(&ended)
+	f.at(1, tenantAdmin).call("POST", "/v1/tenants/red/users/carol/disable", nil).want(200).into(&ended)
 	if diff := cmp.Diff(apiv1.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}}, ended.Settled); diff != "" {
 		t.Error(diff)
 	}
@@ -308,11 +308,11 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 		awaitEnd(t, streams[i])
 	}
 	// A lagging member is reported as unconfirmed, and still rejects the token on reads that reach the leader.
-	f.at(0, adam).call("POST", "/v1/tenants/red/users/carol/enable", nil).want(200)
+	f.at(0, tenantAdmin).call("POST", "/v1/tenants/red/users/carol/enable", nil).want(200)
 	f.at(2, carol).call("GET", "/v1/whoami?consistency=stale", nil).want(200)
 	f.members[0].api.SetSettleTimeout(200 * time.Millisecond)
 	f.lag(2, true)
-	f.at(0, adam).call("DELETE", "/v1/tenants/red/users/carol", nil).want(200).into(&ended.Settled)
+	f.at(0, tenantAdmin).call("DELETE", "/v1/tenants/red/users/carol", nil).want(200).into(&ended.Settled)
 	if diff := cmp.Diff([]fleet.MemberID{"m3"}, ended.Unconfirmed); diff != "" {
 		t.Error(diff)
 	}

@@ -26,7 +26,7 @@ func text(s string) func(io.Writer) error {
 }
 
 func TestBinaries_Put(t *testing.T) {
-	p := &blobs.Binaries{Dir: filepath.Join(t.TempDir(), "programs"), Now: time.Now, Limit: fleet.MaxBinaryBytes + 5}
+	p := &blobs.Binaries{Dir: filepath.Join(t.TempDir(), "binaries"), Now: time.Now, Limit: fleet.MaxBinaryBytes + 5}
 	d := fleet.DigestOf([]byte("one"))
 	if err := p.Put(d, text("two")); !errors.Is(err, fleet.ErrInvalid) || p.Has(d) {
 		t.Errorf("Put() with a wrong digest = %v, want ErrInvalid", err)

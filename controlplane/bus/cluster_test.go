@@ -132,7 +132,7 @@ func TestSetRoutes_RejectsForeignMember(t *testing.T) {
 	peer, fo := w.open("m3")
 	form(t, []*bus.Bus{peer, b}, []bus.Options{fo, o})
 	eventually(t, "a member's message arrives", func() error {
-		if err := errors.Join(foreign.Publish("secret", []byte("stranger")), peer.Publish("secret", []byte("friend"))); err != nil {
+		if err := errors.Join(foreign.Publish("secret", []byte("unknown")), peer.Publish("secret", []byte("friend"))); err != nil {
 			return err
 		}
 		m, err := sub.NextMsg(200 * time.Millisecond)

@@ -146,7 +146,7 @@ func TestProblem_Unwrap(t *testing.T) {
 		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied, "not_found": fleet.ErrNotFound,
 		"conflict": fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited, "sealed": fleet.ErrSealed,
 	} {
-		want := apiv1.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "what to do", RequestID: "r1"}
+		want := apiv1.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "next step", RequestID: "r1"}
 		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(want.Status)
 			_ = json.NewEncoder(w).Encode(want)
@@ -156,7 +156,7 @@ func TestProblem_Unwrap(t *testing.T) {
 		if !errors.As(err, &got) || *got != want {
 			t.Errorf("%s: got %v", kind, err)
 		}
-		if !errors.Is(err, sentinel) || err.Error() != "what to do" || fleet.AsError(err).Field != "name" {
+		if !errors.Is(err, sentinel) || err.Error() != "next step" || fleet.AsError(err).Field != "name" {
 			t.Errorf("%s: got %v (field %q)", kind, err, fleet.AsError(err).Field)
 		}
 	}

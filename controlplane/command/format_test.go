@@ -36,11 +36,11 @@ func TestCommonFormat(t *testing.T) {
 	cases := []testCase{
 		{"no members", nil, Format, nil},
 		{"all current", []int{Format, Format, Format}, Format, nil},
-		{"one is newer", []int{Format, Format + 1}, Format, nil},
+		{"one member is newer", []int{Format, Format + 1}, Format, nil},
 	}
 	if Format > 1 {
 		cases = append(cases,
-			testCase{"one is older", []int{Format, Format - 1, Format}, Format - 1, []fleet.MemberID{"m2"}},
+			testCase{"one member is older", []int{Format, Format - 1, Format}, Format - 1, []fleet.MemberID{"m2"}},
 			testCase{"one has not announced a format", []int{0, Format, 1}, 1, []fleet.MemberID{"m1", "m3"}},
 		)
 	}

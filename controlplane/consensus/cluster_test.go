@@ -232,7 +232,7 @@ func apply(t *testing.T, m *member, command string) {
 func leaderOf(t *testing.T, ms ...*member) *member {
 	t.Helper()
 	var leader *member
-	eventually(t, "a member leads", func() bool {
+	eventually(t, "a leader is elected", func() bool {
 		for _, m := range ms {
 			if m.IsLeader() && m.Barrier(t.Context()) == nil {
 				leader = m

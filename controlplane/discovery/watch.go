@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// waitTime is how long a blocking query waits for a change.
+	// waitTime is the maximum duration of a blocking query.
 	waitTime = 55 * time.Second
 	// minQueryInterval is the minimum time between the queries of a watch. A response without an index cannot be used
 	// to block, so it is followed by noIndexDelay.

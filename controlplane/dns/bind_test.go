@@ -65,7 +65,7 @@ func freePort(t *testing.T) netip.AddrPort {
 			return netip.MustParseAddrPort(tcp.Addr().String())
 		}
 	}
-	t.Fatal("no port is free")
+	t.Fatal("no free port")
 	return netip.AddrPort{}
 }
 

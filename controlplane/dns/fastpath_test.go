@@ -80,13 +80,13 @@ func TestFastPath_MatchesRegularPath(t *testing.T) {
 		{"without recursion", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.RecursionDesired = false }, true},
 		{"too many addresses", question("many.edge.example.", mdns.TypeA), nil, false},
 		{"no address", question("empty.edge.example.", mdns.TypeA), nil, false},
-		{"an unknown label", question("nobody.edge.example.", mdns.TypeA), nil, false},
+		{"unknown label", question("nobody.edge.example.", mdns.TypeA), nil, false},
 		{"another type", question("abc.edge.example.", mdns.TypeTXT), nil, false},
-		{"the apex", question("edge.example.", mdns.TypeA), nil, false},
+		{"apex", question("edge.example.", mdns.TypeA), nil, false},
 		{"below a label", question("a.abc.edge.example.", mdns.TypeA), nil, false},
 		{"another zone", question("abc.edgy.example.", mdns.TypeA), nil, false},
-		{"a zone with a longer name", question("abc.edge.example.com.", mdns.TypeA), nil, false},
-		{"a label with a dot in it", question(`abc.edge\.example.`, mdns.TypeA), nil, false},
+		{"zone with a longer name", question("abc.edge.example.com.", mdns.TypeA), nil, false},
+		{"label with a dot in it", question(`abc.edge\.example.`, mdns.TypeA), nil, false},
 		{"EDNS option", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) {
 			m.SetEdns0(4096, false)
 			m.IsEdns0().Option = []mdns.EDNS0{&mdns.EDNS0_COOKIE{Code: mdns.EDNS0COOKIE, Cookie: "0123456789abcdef"}}

@@ -126,7 +126,7 @@ func TestAdvance(t *testing.T) {
 			{1 * time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"},
 			{2 * time.Second, "a", nil, "a", "a", "a"},
 		}},
-		{"a region is withdrawn and restored", []step{
+		{"region is withdrawn and restored", []step{
 			{0, "a@eu b@us", nil, "a b", "a b", "a b"},
 			{1 * time.Second, "a@eu b@us", us, "a -b:region_withdrawn", "a", "a"},
 			{2 * time.Second, "a@eu b@us", nil, "a -b*17s", "a", "a"},

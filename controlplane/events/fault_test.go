@@ -71,7 +71,7 @@ func TestProjection_NodeClockJump(t *testing.T) {
 	for _, by := range []time.Duration{0, 23 * time.Hour, -20 * 24 * time.Hour, 0} {
 		jump(by)
 	}
-	eventually(t, "all are stored", func() bool { return ledger(s).Stored == 200 })
+	eventually(t, "all events are stored", func() bool { return ledger(s).Stored == 200 })
 	awaitBalanced(t, m.store, 200)
 
 	// Events years ahead are rejected, and the ledger records the reason.

@@ -185,15 +185,15 @@ func testSpoolToPostgres(t *testing.T, p *storetest.Postgres) {
 		s.Append(recent("", "", 0))
 	}
 	// With a shared store, one member's acknowledgment suffices.
-	eventually(t, "the store has committed all", func() bool { return ledger(s).Stored == 500 })
+	eventually(t, "the store has committed all events", func() bool { return ledger(s).Stored == 500 })
 	p.Kill()
 	for range 500 {
 		s.Append(recent("", "", 0))
 	}
-	eventually(t, "they are spooled", func() bool { l := ledger(s); return l.Detected == 1000 && l.Spooled == 500 })
+	eventually(t, "the events are spooled", func() bool { l := ledger(s); return l.Detected == 1000 && l.Spooled == 500 })
 	m2 := startMember(t, n, "m2", 3, "", inPostgres(dsn))
 	p.Start(t)
-	eventually(t, "the rest is stored", func() bool { return ledger(s).Stored == 1000 })
+	eventually(t, "the remaining events are stored", func() bool { return ledger(s).Stored == 1000 })
 	awaitBalanced(t, m2.store, 1000)
 	if got := count(t, dsn, "SELECT count(*) FROM events"); got != 1000 {
 		t.Errorf("%d events", got)

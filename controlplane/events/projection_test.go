@@ -290,14 +290,14 @@ func TestProjection_RecreatesStream(t *testing.T) {
 	for seq := uint64(1); seq <= 10; seq++ {
 		send(t, js, fmt.Sprint(seq), message(recent("n1", "b1", seq)))
 	}
-	eventually(t, "the first are stored", func() bool { return m.watermark(t, "n1") == 10 })
+	eventually(t, "the first events are stored", func() bool { return m.watermark(t, "n1") == 10 })
 	if err := js.DeleteStream(t.Context(), events.Stream); err != nil {
 		t.Fatal(err)
 	}
 	for seq := uint64(11); seq <= 20; seq++ {
 		send(t, js, fmt.Sprint(seq), message(recent("n1", "b1", seq)))
 	}
-	eventually(t, "the others are stored", func() bool { return m.watermark(t, "n1") == 20 })
+	eventually(t, "the remaining events are stored", func() bool { return m.watermark(t, "n1") == 20 })
 	info, err := js.Stream(t.Context(), events.Stream)
 	if err != nil {
 		t.Fatal(err)
@@ -401,7 +401,7 @@ func TestProjection_MajorityEndToEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	appendTo(s, 500)
-	eventually(t, "the first store has them", func() bool { return m1.watermark(t, "n1") == 1500 })
+	eventually(t, "the first store has the events", func() bool { return m1.watermark(t, "n1") == 1500 })
 	if got := ledger(s); got.Stored != 1000 || got.Spooled != 500 {
 		t.Fatalf("acknowledged without a majority: %+v", got)
 	}
@@ -413,7 +413,7 @@ func TestProjection_MajorityEndToEnd(t *testing.T) {
 	m2 = startMember(t, n, "m2", 3, dir2)
 	eventually(t, "the spool resends the lost events", func() bool { return ledger(s).Stored == 1500 })
 	if got := m2.count(t); got != 1500 {
-		t.Errorf("the second member holds %d events", got)
+		t.Errorf("the second member stores %d events", got)
 	}
 
 	// A new member joins with an empty store, and the second member leaves.
@@ -428,13 +428,13 @@ func TestProjection_MajorityEndToEnd(t *testing.T) {
 	// The worker exits with spooled events, and its successor delivers them.
 	m3.stop()
 	appendTo(s, 50)
-	eventually(t, "they are spooled", func() bool { return ledger(s).Detected == 1650 })
+	eventually(t, "the events are spooled", func() bool { return ledger(s).Detected == 1650 })
 	stop()
 	startMember(t, n, "m4", 3, t.TempDir())
 	next, _ := startNode(t, n, dir, "b2")
 	eventually(t, "the next worker delivers the rest", func() bool { l := ledger(next); return l.Stored == 50 && l.Spooled == 0 })
 	if got := m1.count(t); got != 1650 {
-		t.Errorf("the first member holds %d events", got)
+		t.Errorf("the first member stores %d events", got)
 	}
 	awaitBalanced(t, m1.store, 1650)
 }

@@ -116,11 +116,11 @@ func TestRepair_LostStore(t *testing.T) {
 	startRepair(t, m3.store, &peers{stores: map[fleet.MemberID]*events.Store{"m1": m1.store, "m2": m2.store}}, m3.tel)
 	load(500)
 	eventually(t, "the ledger balances", func() bool { l := ledger(s); return l.Stored == 2500 && l.Detected == 2500 && l.Spooled == 0 })
-	eventually(t, "the new store has them all", func() bool { return m3.count(t) == 2500 })
+	eventually(t, "the new store has all events", func() bool { return m3.count(t) == 2500 })
 	if diff := cmp.Diff(stored(t, m1.store), stored(t, m3.store)); diff != "" {
 		t.Error(diff)
 	}
-	eventually(t, "nothing is missing", func() bool { return scrape(t, m3.tel, "edgefleet_events_missing") == "0" })
+	eventually(t, "no events are missing", func() bool { return scrape(t, m3.tel, "edgefleet_events_missing") == "0" })
 	awaitBalanced(t, m3.store, 2500)
 	if got := scrape(t, m3.tel, "edgefleet_events_repaired_total"); got == "" || got == "0" {
 		t.Errorf("%q repaired", got)
@@ -170,7 +170,7 @@ func TestRepair_IdleBoots(t *testing.T) {
 	if diff := cmp.Diff(want, stored(t, fresh)); diff != "" {
 		t.Error(diff)
 	}
-	eventually(t, "nothing is missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "0" })
+	eventually(t, "no events are missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "0" })
 }
 
 // faultyPeer returns events that were not requested.
@@ -192,7 +192,7 @@ func TestRepair_RejectsUnrequestedEvents(t *testing.T) {
 	put(t, a, storetest.Event("n1", "b1", 1, "acme", 0))
 	now = now.Add(2 * time.Minute)
 	startRepair(t, fresh, &faultyPeer{peers{stores: map[fleet.MemberID]*events.Store{"m1": a}}}, tel)
-	eventually(t, "it is missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "1" })
+	eventually(t, "the event is reported missing", func() bool { return scrape(t, tel, "edgefleet_events_missing") == "1" })
 	if got := stored(t, fresh); len(got) != 0 {
 		t.Errorf("stored: %v", got)
 	}

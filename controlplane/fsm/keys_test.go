@@ -71,7 +71,7 @@ func TestSecretsReencrypt(t *testing.T) {
 			}
 		}
 	}
-	stale := with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create = false; b.Order.Problem = "the CA is away" })
+	stale := with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create = false; b.Order.Problem = "CA unavailable" })
 	runCases(t, []testCase{
 		{name: "certificate, order and entry", given: given, when: all, object: "cluster/c1", then: wantKeys("kek-1", "kek-1", "new")},
 		{name: "changed certificate is skipped", given: given, when: with(all, func(b *command.SecretsReencrypt) {

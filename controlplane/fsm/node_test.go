@@ -146,18 +146,18 @@ func TestNodeIdentity(t *testing.T) {
 	}
 	once := []command.Body{rotateKey("spki", "k1")}
 	twice := []command.Body{rotateKey("spki", "k1"), rotateKey("k1", "k2")}
-	locked := []command.Body{rotateKey("spki", "k1"), rotateKey("spki", "stranger")}
+	locked := []command.Body{rotateKey("spki", "k1"), rotateKey("spki", "unknown")}
 	runCases(t, []testCase{
 		{name: "rotate", when: rotateKey("spki", "k1"), object: "node/n1", then: wantIdentity("k1", 1, false)},
 		{name: "rotate again", given: once, when: rotateKey("k1", "k2"), object: "node/n1", then: wantIdentity("k2", 2, false)},
 		{name: "retry after lost response", given: once, when: rotateKey("spki", "k1"), object: "node/n1", then: wantIdentity("k1", 1, false)},
 		{name: "second retry", given: append(once, rotateKey("spki", "k1")), when: rotateKey("spki", "k1"), object: "node/n1", then: wantIdentity("k1", 1, false)},
 		{name: "renew with same key", given: once, when: rotateKey("k1", "k1"), object: "node/n1", then: wantIdentity("k1", 1, false)},
-		{name: "forked key locks node", given: once, when: rotateKey("spki", "stranger"), object: "node/n1", then: wantIdentity("k1", 1, true), operation: "node_lock"},
+		{name: "forked key locks node", given: once, when: rotateKey("spki", "unknown"), object: "node/n1", then: wantIdentity("k1", 1, true), operation: "node_lock"},
 		{name: "superseded key locks node", given: twice, when: rotateKey("spki", "k1"), object: "node/n1", then: wantIdentity("k2", 2, true), operation: "node_lock"},
 		{name: "current key rejected while locked", given: locked, when: rotateKey("k1", "k2"), wantErr: fleet.ErrDenied, errContains: "fleetctl node unlock n1"},
 		{name: "current key accepted after unlock", given: append(locked, command.NodeUnlock{ID: "n1"}), when: rotateKey("k1", "k2"), object: "node/n1", then: wantIdentity("k2", 2, false)},
-		{name: "clone locks node again after unlock", given: append(locked, command.NodeUnlock{ID: "n1"}), when: rotateKey("spki", "stranger"), object: "node/n1", then: wantIdentity("k1", 1, true), operation: "node_lock"},
+		{name: "clone locks node again after unlock", given: append(locked, command.NodeUnlock{ID: "n1"}), when: rotateKey("spki", "unknown"), object: "node/n1", then: wantIdentity("k1", 1, true), operation: "node_lock"},
 		{name: "revoked node", given: []command.Body{command.NodeRevoke{ID: "n1"}}, when: rotateKey("spki", "k1"), wantErr: fleet.ErrDenied, errContains: "was revoked"},
 		{name: "unknown node", when: command.NodeRotate{ID: "n9"}, wantErr: fleet.ErrNotFound},
 		{name: "lock", when: command.NodeLock{ID: "n1", Reason: "two machines"}, object: "node/n1", then: wantIdentity("spki", 0, true), operation: "node_lock"},

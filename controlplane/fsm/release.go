@@ -104,11 +104,11 @@ func errReleaseNotFound(version string) error {
 // versions reach different results and diverge.
 func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
 	before, exists := p.tx.NodeReleases()
-	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "the list of releases"); err != nil {
+	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "release list"); err != nil {
 		return nil, err
 	}
 	if b.Published.ID != release.PublishedID {
-		return nil, fleet.Invalid("id", "%q is not the list of releases", b.Published.ID)
+		return nil, fleet.Invalid("id", "%q is not the ID of the release list", b.Published.ID)
 	}
 	next := b.Published
 	next.Meta = p.meta(before.Meta)

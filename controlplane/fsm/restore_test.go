@@ -174,7 +174,7 @@ func TestClusterRestore_DesiredStateOnly(t *testing.T) {
 	c, _ := v.Cluster()
 	s := v.Statement()
 	if c.Incarnation != 2 || s == nil || len(v.Manifests()) != 0 {
-		t.Errorf("incarnation %d, statement %v, %d heads", c.Incarnation, s, len(v.Manifests()))
+		t.Errorf("incarnation %d, statement %v, %d manifests", c.Incarnation, s, len(v.Manifests()))
 	}
 	if v.StagedParts("r1") != 0 {
 		t.Error("staged parts were not deleted")
@@ -347,7 +347,7 @@ func TestClusterRestore_DeletesDataOfRemovedTenants(t *testing.T) {
 	w := populated(t)
 	file := snapshotFile(w.state)
 	w.mustApply(t,
-		tenant("late"), role("helper", "late", fleet.PermHostsRead), user("ann@late", "helper"),
+		tenant("late"), role("helper", "late", fleet.PermHostsRead), user("analyst@late", "helper"),
 		role("helper", "acme", fleet.PermHostsRead), user("bob@acme", "helper"),
 		incident("i1", fleet.IncidentSpec{Tenants: []fleet.TenantID{"acme", "late"}}),
 	)

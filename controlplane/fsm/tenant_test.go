@@ -124,13 +124,13 @@ func TestGroupOwner(t *testing.T) {
 	}
 	old := snapshotFile(populated(t).mustApply(t, setForm(edge), addTenant("x", edge, "second")).state)
 	runCases(t, []testCase{
-		{name: "the first tenant becomes the owner", when: bank, tenant: "bank", then: ownedByBank},
-		{name: "the owner is updated", given: commands{bank}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
-		{name: "a group update keeps the owner", given: commands{bank}, when: setForm(hybrid), tenant: "bank", then: ownedByBank},
-		{name: "a tenant without hosts moves in", given: commands{tenant("bank")}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
-		{name: "an unused group changes its form", when: setForm(edge)},
+		{name: "first tenant becomes the owner", when: bank, tenant: "bank", then: ownedByBank},
+		{name: "owner is updated", given: commands{bank}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
+		{name: "group update keeps the owner", given: commands{bank}, when: setForm(hybrid), tenant: "bank", then: ownedByBank},
+		{name: "tenant without hosts moves in", given: commands{tenant("bank")}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
+		{name: "unused group changes its form", when: setForm(edge)},
 		{
-			name: "a restore keeps the owner", given: append(commands{bank}, stage("r1", oldFile(), 1)...),
+			name: "restore keeps the owner", given: append(commands{bank}, stage("r1", oldFile(), 1)...),
 			when: restoreOf(t, oldFile(), 1), then: ownedByBank,
 		},
 		rejected("a second tenant is created", commands{bank}, addTenant("x", hybrid, "second"), "belongs to tenant bank"),

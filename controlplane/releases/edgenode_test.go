@@ -29,7 +29,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := &blobs.Binaries{Dir: filepath.Join(dir, "programs"), Now: time.Now}
+	p := &blobs.Binaries{Dir: filepath.Join(dir, "binaries"), Now: time.Now}
 	s := state.New()
 	published := release.Published{ID: release.PublishedID, Repository: release.Repository{Descriptors: map[string][]byte{}}}
 	// release stores a worker binary and adds a node that runs it.

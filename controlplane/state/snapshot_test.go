@@ -64,7 +64,7 @@ func TestRestore_Corrupt(t *testing.T) {
 		"duplicate row":      with(5, string(bytes.TrimSpace(lines[5]))),
 		"newer format":       bytes.Replace(good, []byte(`{"format":1}`), []byte(`{"format":2}`), 1),
 		"unknown table":      with(3, `{"table":"rollouts","row":{"id":"x"}}`),
-		"unknown field":      with(3, `{"table":"tenants","row":{"id":"x","colour":"red"}}`),
+		"unknown field":      with(3, `{"table":"tenants","row":{"id":"x","color":"red"}}`),
 		"unknown line":       with(3, `{"comment":"x"}`),
 		"row without ID":     with(3, `{"table":"tenants","row":{}}`),
 		"null row":           with(3, `{"table":"manifests","row":null}`),
@@ -128,7 +128,7 @@ func smallStore() *state.Store {
 }
 
 func TestSnapshot_IOError(t *testing.T) {
-	disk := errors.New("disk is on fire")
+	disk := errors.New("disk failure")
 	err := state.New().Restore(failingIO{disk})
 	if !errors.Is(err, disk) || errors.Is(err, fleet.ErrCorrupt) {
 		t.Errorf("got %v", err)

@@ -133,7 +133,7 @@ func TestWorkdir_WipesKilledFleet(t *testing.T) {
 func TestWorkdir_RejectsForeignDirectory(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "thesis.txt")
-	if err := os.WriteFile(file, []byte("years of work"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("user data"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	_, _, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})

@@ -69,21 +69,21 @@ func testHosts(t *testing.T, c cluster) {
 		name, host string
 		words      []string
 	}{
-		{"an IPv4 address", "203.0.113.7", []string{"is an IP address", "--origin"}},
+		{"IPv4 address", "203.0.113.7", []string{"is an IP address", "--origin"}},
 		{"an IPv6 address", "2001:db8::1", []string{"is an IP address", "--origin"}},
-		{"an IPv6 address in brackets", "[2001:db8::1]", []string{"is an IP address", "--origin"}},
-		{"an address with a port", "203.0.113.7:443", []string{"is an IP address", "--origin"}},
+		{"IPv6 address in brackets", "[2001:db8::1]", []string{"is an IP address", "--origin"}},
+		{"address with a port", "203.0.113.7:443", []string{"is an IP address", "--origin"}},
 		{"hex IP address", "0x7f.1", []string{"ends in a number"}},
 		{"the edge zone", "edge.example", []string{"belongs to the edge zone", "CNAME"}},
-		{"a name in the edge zone", "shop.edge.example", []string{"belongs to the edge zone", "CNAME"}},
+		{"name in the edge zone", "shop.edge.example", []string{"belongs to the edge zone", "CNAME"}},
 		{"a public suffix", "co.uk", []string{"is a public suffix", "www.co.uk"}},
-		{"a private public suffix", "github.io", []string{"is a public suffix"}},
-		{"a wildcard in the middle", "api.*.example.com", []string{"not the whole first label", "*.example.com"}},
-		{"a wildcard over a public suffix", "*.co.uk", []string{"public suffix"}},
+		{"private public suffix", "github.io", []string{"is a public suffix"}},
+		{"wildcard in the middle", "api.*.example.com", []string{"not the whole first label", "*.example.com"}},
+		{"wildcard over a public suffix", "*.co.uk", []string{"public suffix"}},
 		{"one label", "localhost", []string{"one label", "api.example.com"}},
 		{"a URL", "https://shop.example.com/", []string{"is a URL", "only the hostname"}},
-		{"a name that is too long", strings.Repeat("abcdefgh.", 30) + "example.com", []string{"281 bytes", "limit is 253"}},
-		{"a label that is too long", strings.Repeat("a", 64) + ".example.com", []string{"1 to 63"}},
+		{"name that is too long", strings.Repeat("abcdefgh.", 30) + "example.com", []string{"281 bytes", "limit is 253"}},
+		{"label that is too long", strings.Repeat("a", 64) + ".example.com", []string{"1 to 63"}},
 		{"empty", "", []string{"is empty", "api.example.com"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -102,11 +102,11 @@ func testHosts(t *testing.T, c cluster) {
 
 func testOrigins(t *testing.T, c cluster) {
 	private := []struct{ name, origin, allow string }{
-		{"a private address", "10.1.2.3", "10.0.0.0/8"},
+		{"private address", "10.1.2.3", "10.0.0.0/8"},
 		{"a loopback address", "127.0.0.1", "127.0.0.0/8"},
-		{"an IPv6 loopback address", "[::1]", "::1/128"},
-		{"an IPv4-mapped address", "[::ffff:10.0.0.1]", "10.0.0.0/8"},
-		{"a NAT64 address", "[64:ff9b::a00:1]", "10.0.0.0/8"},
+		{"IPv6 loopback address", "[::1]", "::1/128"},
+		{"IPv4-mapped address", "[::ffff:10.0.0.1]", "10.0.0.0/8"},
+		{"NAT64 address", "[64:ff9b::a00:1]", "10.0.0.0/8"},
 	}
 	for _, tt := range private {
 		t.Run(tt.name, func(t *testing.T) {
@@ -206,18 +206,18 @@ func testRules(t *testing.T, c cluster) {
 		words      []string
 	}{
 		{"an unknown field", head + "patern: x\n", []string{":3: ", `unknown field "patern"`}},
-		{"an unknown field of a condition", head + "pattern: x\nconditions:\n  - {type: equal, pint: host, value: x}\n", []string{":5: ", `unknown field "pint"`}},
+		{"unknown field of a condition", head + "pattern: x\nconditions:\n  - {type: equal, pint: host, value: x}\n", []string{":5: ", `unknown field "pint"`}},
 		{"list instead of string", head + "pattern: [x]\n", []string{":3: ", "(pattern)", "not a string"}},
 		{"string instead of boolean", head + "pattern: x\nexperimental: soon\n", []string{":4: ", "(experimental)", "true or false"}},
-		{"an unknown attack type", "kind: regex\nattack_type: nope\npattern: x\n", []string{":2: ", `"nope"`, "sqli", "(attack_type)"}},
-		{"an unknown point", head + "pattern: x\nconditions:\n  - {type: equal, point: hst, value: x}\n", []string{"rule.yaml:", `"hst"`, "host", "(conditions)"}},
+		{"unknown attack type", "kind: regex\nattack_type: nope\npattern: x\n", []string{":2: ", `"nope"`, "sqli", "(attack_type)"}},
+		{"unknown point", head + "pattern: x\nconditions:\n  - {type: equal, point: hst, value: x}\n", []string{"rule.yaml:", `"hst"`, "host", "(conditions)"}},
 		{"invalid pattern", head + "pattern: (x\n", []string{":3: ", "missing closing ): `(x`", "(pattern)"}},
 		{"pattern unsupported by RE2", head + "pattern: (?=x)\n", []string{":3: ", "invalid or unsupported Perl syntax: `(?=`", "(pattern)"}},
 		{"no pattern", head, []string{"pattern", "use 1 to 2048"}},
-		{"a pattern that is too long", head + "pattern: " + strings.Repeat("a", fleet.MaxPatternLength+1) + "\n", []string{":3: ", "2049 bytes", "1 to 2048", "(pattern)"}},
+		{"pattern that is too long", head + "pattern: " + strings.Repeat("a", fleet.MaxPatternLength+1) + "\n", []string{":3: ", "2049 bytes", "1 to 2048", "(pattern)"}},
 		{"invalid YAML", "kind: [regex\n", []string{"rule.yaml:"}},
-		{"a file that is too large", strings.Repeat("#", 1<<20+1), []string{"rule.yaml", "1048576"}},
-		{"an empty file", "", []string{"rule.yaml:"}},
+		{"file that is too large", strings.Repeat("#", 1<<20+1), []string{"rule.yaml", "1048576"}},
+		{"empty file", "", []string{"rule.yaml:"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := c.forTest(t)

@@ -18,17 +18,17 @@ func TestMemberConfig_ErrorNamesLineAndField(t *testing.T) {
 		words      []string
 	}{
 		{"an unknown field", "membr: m2", []string{":15: ", `unknown field "membr"`}},
-		{"an unknown field of a block", "acme: {folder: https://ca.example}", []string{":15: ", `unknown field "folder"`}},
+		{"unknown field of a block", "acme: {folder: https://ca.example}", []string{":15: ", `unknown field "folder"`}},
 		{"list instead of string", "member: [m1]", []string{":2: ", "member: ", "not a string"}},
 		{"string instead of number", "edge_https_port: many", []string{":15: ", "edge_https_port: ", "whole number"}},
 		{"string instead of block", "acme: letsencrypt", []string{":15: ", "acme: "}},
 		{"invalid duration", "reap_after: soon", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
 		{"a duration without a unit", "reap_after: 5", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
-		{"a duration out of range", "event_retention: -5h", []string{":15: ", "event_retention: ", "24h or more"}},
+		{"duration out of range", "event_retention: -5h", []string{":15: ", "event_retention: ", "24h or more"}},
 		{"invalid log level", "log_level: loud", []string{":13: ", "log_level: ", "debug, info, warn or error"}},
 		{"invalid address", "api_listen: nine", []string{":5: ", "api_listen: ", "use IP:port"}},
 		{"invalid zone", "cluster_zone: not a zone", []string{":3: ", "cluster_zone: ", "edge.example.net"}},
-		{"a relative data directory", "data_dir: data", []string{":1: ", "data_dir: ", "absolute path"}},
+		{"relative data directory", "data_dir: data", []string{":1: ", "data_dir: ", "absolute path"}},
 		{"invalid YAML", "resolvers: [", []string{"controlplane.yaml:"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestNodeConfig_ErrorNamesLineAndField(t *testing.T) {
 		{"invalid duration", "poll_interval: soon", []string{":9: ", "poll_interval: ", "not a duration such as 30s"}},
 		{"a duration without a unit", "drain_timeout: 15", []string{":9: ", "drain_timeout: ", "not a duration such as 30s"}},
 		{"invalid address", "addresses: [here]", []string{":3: ", "addresses: ", `"here"`}},
-		{"a member without a port", "control_plane: [cp1]", []string{":7: ", "control_plane: ", "use host:port"}},
+		{"member without a port", "control_plane: [cp1]", []string{":7: ", "control_plane: ", "use host:port"}},
 		{"no members", "control_plane:", []string{":1: ", "control_plane: ", "1 to 64"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -93,10 +93,10 @@ func TestCommandLine_UsageErrors(t *testing.T) {
 			args  []string
 			words []string
 		}{
-			"an unknown flag":              {[]string{"--frobnicate"}, []string{"unknown flag", "--frobnicate"}},
-			"an unknown command":           {[]string{"frobnicate"}, []string{"unknown command", "frobnicate"}},
-			"an unknown flag of a command": {[]string{sub, "--frobnicate"}, []string{"unknown flag", "--frobnicate"}},
-			"extra argument":               {[]string{sub, "frobnicate"}, []string{"unexpected argument", "frobnicate"}},
+			"an unknown flag":           {[]string{"--frobnicate"}, []string{"unknown flag", "--frobnicate"}},
+			"an unknown command":        {[]string{"frobnicate"}, []string{"unknown command", "frobnicate"}},
+			"unknown flag of a command": {[]string{sub, "--frobnicate"}, []string{"unknown flag", "--frobnicate"}},
+			"extra argument":            {[]string{sub, "frobnicate"}, []string{"unexpected argument", "frobnicate"}},
 		} {
 			t.Run(program+": "+name, func(t *testing.T) {
 				run(t, program, nil, tt.args...).expectError(t, fleet.ExitUsage, append(tt.words, program+": ", "--help")...)

@@ -16,7 +16,7 @@ import (
 
 func TestConsul_ServiceAsOrigin(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	t.Parallel()
 	s := consultest.Start(t)

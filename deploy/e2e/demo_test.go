@@ -30,7 +30,7 @@ func TestDevfleet_Demo(t *testing.T) {
 		t.Errorf("processes outlive the fleet: %q", left)
 	}
 	if left, err := os.ReadDir(home); err != nil || len(left) > 0 {
-		t.Errorf("files outlive the fleet: %v, %v", left, err)
+		t.Errorf("files remain after shutdown: %v, %v", left, err)
 	}
 }
 

@@ -98,7 +98,7 @@ func startDrillCluster(t *testing.T) []*service {
 		}
 		all = append(all, supervise(t, m))
 	}
-	eventually(t, "three members vote", func() bool {
+	eventually(t, "three members are voters", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](t.Context(), first.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
@@ -142,7 +142,7 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 	}
 	status := func() (s apiv1.ClusterStatus) {
 		t.Helper()
-		eventually(t, "there is a leader", func() bool {
+		eventually(t, "a leader is elected", func() bool {
 			return json.Unmarshal([]byte(ctl("cluster", "status", "-o", "json").stdout), &s) == nil && s.Leader != ""
 		})
 		return s

@@ -81,7 +81,7 @@ func (d *loadedFleet) awaitEvents(pages []string) {
 
 func TestEvents_SurviveMemberLoss(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	d := newLoadedFleet(t)
 	a := d.startAttacks()

@@ -49,7 +49,7 @@ var shared struct {
 func sharedFleet(t *testing.T) *devFleet {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	shared.once.Do(func() {
 		shared.fleet, shared.err = startFleet(filepath.Join(binaries, "shared"), "--members", "3", "--nodes", "2")

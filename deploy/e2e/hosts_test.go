@@ -128,7 +128,7 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 	}
 	write(t, a.path("operator.token"), token)
 	a.launch()
-	eventually(t, "the control plane is back", func() bool {
+	eventually(t, "the control plane has recovered", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](t.Context(), a.operator, "/v1/cluster", nil)
 		return err == nil && s.Leader == "m1"
 	})
@@ -186,7 +186,7 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	}
 
 	a.reconnect()
-	eventually(t, "the name is free", func() bool {
+	eventually(t, "the hostname is available", func() bool {
 		_, err := a.show(t, a.deleted)
 		return errors.Is(err, fleet.ErrNotFound)
 	})

@@ -128,10 +128,10 @@ func TestInitAndJoin_RequireEmptyDirectory(t *testing.T) {
 		if err := os.Mkdir(m.data(), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		write(t, m.path("thesis.txt"), "years of work")
+		write(t, m.path("thesis.txt"), "user data")
 		m.controlplane("init").expectError(t, fleet.ExitConflict, m.data(), "not empty", "init requires an empty directory")
 		m.controlplane("join", join...).expectError(t, fleet.ExitConflict, m.data(), "not empty", "join requires an empty directory")
-		if got := string(read(t, m.path("thesis.txt"))); got != "years of work" {
+		if got := string(read(t, m.path("thesis.txt"))); got != "user data" {
 			t.Errorf("file content changed to %q", got)
 		}
 		checkAbsent(t, m.kek)
@@ -167,8 +167,8 @@ func TestMember_ReportsMissingKEK(t *testing.T) {
 	nodeToken := c.must("node", "join-token")
 	c.stop()
 	for name, configure := range map[string]func(){
-		"no kek_file":                    func() { c.configure("kek_file:") },
-		"a kek_file that does not exist": func() { c.configure("kek_file: " + filepath.Join(c.dir, "none")) },
+		"no kek_file":                  func() { c.configure("kek_file:") },
+		"kek_file that does not exist": func() { c.configure("kek_file: " + filepath.Join(c.dir, "none")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			configure()

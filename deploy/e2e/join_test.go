@@ -229,7 +229,7 @@ func TestClockSkew(t *testing.T) {
 			c.noError(err)
 			return c.fleetctl("cluster", "check").stdout
 		}
-		eventually(t, "the check warns", func() bool {
+		eventually(t, "the check reports a warning", func() bool {
 			out := check(time.Now().Add(-5 * time.Minute))
 			return strings.Contains(out, "the clock of n2 is off by 5m") && strings.Contains(out, "NTP")
 		})

@@ -128,7 +128,7 @@ func (d *loadedFleet) awaitKEKs(names ...string) {
 
 func TestKEK_RotationUnderTraffic(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	collector := newCollector(t)
 	d := newLoadedFleet(t, "--otlp", collector.url)
@@ -228,7 +228,7 @@ func (d *loadedFleet) checkDecrypts(snapshot, file string) {
 
 func TestKEK_JoinAfterRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts three members")
+		t.Skip("slow: starts three members")
 	}
 	t.Parallel()
 	m1 := newMember(t, "m1")
@@ -284,7 +284,7 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 
 func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts two members")
+		t.Skip("slow: starts two members")
 	}
 	t.Parallel()
 	m1, m2 := newMember(t, "m1"), newMember(t, "m2")
@@ -312,7 +312,7 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	m1.stop()
 	m1.start()
 	m2.launch()
-	eventually(t, "both have both keys", has(both...))
+	eventually(t, "both members have both keys", has(both...))
 	m1.must("cluster", "kek", "rotate")
 	for _, m := range []*member{m1, m2} {
 		m.stop()
@@ -334,7 +334,7 @@ const chapterKEKGone = "The key-encryption key is missing"
 
 func TestKEK_FileMissing(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts two members")
+		t.Skip("slow: starts two members")
 	}
 	t.Parallel()
 	m1, m2 := newMember(t, "m1"), newMember(t, "m2")
@@ -355,7 +355,7 @@ func TestKEK_FileMissing(t *testing.T) {
 			return i >= 0
 		}
 	}
-	eventually(t, "m2 votes, with its key", func() bool {
+	eventually(t, "m2 is a voter and has its key", func() bool {
 		return has(name...)() && strings.Count(m1.fleetctl("cluster", "members").stdout, "voter") == 2
 	})
 	book := openRunbook(t)

@@ -15,7 +15,7 @@ import (
 // Exercises the devfleet walkthrough: a bad release is rolled back, and a kill switch works during a freeze.
 func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	t.Parallel()
 	f, err := startFleet(filepath.Join(t.TempDir(), "home"), "--members", "1", "--nodes", "2")
@@ -56,7 +56,7 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	awaitAttackStatus(http.StatusForbidden)
 
 	expectExit(fleet.ExitOK, "fleetctl", "freeze", "add", "--for", "1h", "--reason", "holidays")
-	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "on", "engine", "--reason", "it does harm")
+	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "on", "engine", "--reason", "false positives")
 	awaitAttackStatus(http.StatusOK)
 	eventually(t, "the kill switch rollout has succeeded", func() bool {
 		return strings.Contains(lineWith(expectExit(fleet.ExitOK, "fleetctl", "rollout", "history"), "engine on"), "succeeded")

@@ -119,7 +119,7 @@ func (f *devFleet) triggerMetrics(t *testing.T) {
 		demo := f.edgeClients(t, f.Host)[i]
 		demo.expect(t, http.StatusForbidden, attack(marker("metrics")))
 		demo.post(t, strings.NewReader("order="+strings.Repeat("tea ", 40<<10)))
-		unknown := newEdgeClient(t, "stranger.example", f.Edges[i].Address, nil)
+		unknown := newEdgeClient(t, "unknown.example", f.Edges[i].Address, nil)
 		if status, _, err := unknown.get(t.Context(), "http", "/"); err != nil || status != http.StatusMisdirectedRequest {
 			t.Errorf("an unknown host: %d %v", status, err)
 		}

@@ -172,7 +172,7 @@ func connect(t *testing.T, id *identity.Identity, address string) error {
 
 func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	home := t.TempDir()
 	f, err := startFleet(filepath.Join(home, "home"), "--members", "3", "--nodes", "2")
@@ -194,7 +194,7 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	}
 	good, bad := ids[f.Edges[0].ID], ids[f.Edges[1].ID]
 	goodConnected, badConnected := connected(t, f.adminAddresses()[f.Edges[0].ID]), connected(t, f.adminAddresses()[f.Edges[1].ID])
-	eventually(t, "both are connected", func() bool { return goodConnected(1) && badConnected(1) })
+	eventually(t, "both nodes are connected", func() bool { return goodConnected(1) && badConnected(1) })
 	op, err := client.New(client.Options{Addrs: []string{f.Members[0].API, f.Members[1].API, f.Members[2].API}, CACert: read(t, f.CACert), Token: f.Token, Timeout: 20 * time.Second})
 	if err != nil {
 		t.Fatal(err)

@@ -225,5 +225,5 @@ func TestOrigins_MutualTLS(t *testing.T) {
 		}
 	}
 	origins[0].start()
-	eventually(t, "the origin is back", func() bool { return len(f.ejections(t, host, origins[0].url())) == 0 })
+	eventually(t, "the origin has recovered", func() bool { return len(f.ejections(t, host, origins[0].url())) == 0 })
 }

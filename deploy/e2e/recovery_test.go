@@ -140,7 +140,7 @@ func (d *loadedFleet) status() apiv1.ClusterStatus {
 func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	d.t.Helper()
 	word := marker("forbidden")
-	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the disaster"}
+	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the data loss"}
 	tenant := d.tenant(d.t)
 	eventually(d.t, "a rule is added", func() bool {
 		_, err := client.Post[fleet.Rule](d.t.Context(), tenant, tenantPath(d.Tenant, "rules"), apiv1.RuleCreate{Spec: spec})
@@ -175,7 +175,7 @@ func (d *loadedFleet) checkTraffic() {
 
 func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	d := newLoadedFleet(t)
 	file := filepath.Join(t.TempDir(), "edgefleet.snapshot")
@@ -208,7 +208,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	restored := d.checkPropagation(1)
 	d.join("m2")
 	d.join("m3")
-	eventually(t, "three members vote", func() bool {
+	eventually(t, "three members are voters", func() bool {
 		s, voters := d.status(), 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -244,10 +244,10 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 
 	// A restore into the running cluster discards later changes.
 	d.ctl("cluster", "snapshot", "restore", file, "--recovery-key", d.recovery, "--yes")
-	eventually(t, "the rules are those of the snapshot", func() bool {
+	eventually(t, "the rules match the snapshot", func() bool {
 		rules, err := client.All[fleet.Rule](t.Context(), d.tenant(t), tenantPath(d.Tenant, "rules"), nil)
 		for _, r := range rules {
-			if r.Spec.Comment == "after the disaster" {
+			if r.Spec.Comment == "after the data loss" {
 				return false
 			}
 		}

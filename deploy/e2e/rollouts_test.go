@@ -82,7 +82,7 @@ func (d *loadedFleet) checkHeld() {
 	const settle = 3 * time.Second // the leader evaluates every second
 	d.awaitRollout("has committed its canary and stays there", func(r fleet.NodeRollout) bool {
 		if n := countAffected(r); n != 1 {
-			d.t.Fatalf("%d nodes took the release of a rollout that is %s", n, r.Stage())
+			d.t.Fatalf("%d nodes installed the release while the rollout is %s", n, r.Stage())
 		}
 		return r.NodeUpdates[0].State == fleet.NodeUpdateCommitted && time.Since(r.NodeUpdates[0].Since) > settle
 	})
@@ -104,7 +104,7 @@ func (d *loadedFleet) checkRelease(release string) {
 
 func TestRollouts_OperatorActions(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts a fleet")
+		t.Skip("slow: starts a fleet")
 	}
 	d := newLoadedFleet(t, "--nodes", "3")
 	for _, version := range []string{"1.0.1", "1.0.2"} {

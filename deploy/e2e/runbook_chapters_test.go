@@ -65,7 +65,7 @@ func (l *runbookEnv) member(id string) *member {
 // awaitVoters waits until the cluster has a leader and n voters.
 func (l *runbookEnv) awaitVoters(n int) {
 	l.t.Helper()
-	eventually(l.t, "the members vote", func() bool {
+	eventually(l.t, "the members are voters", func() bool {
 		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
 		voters := 0
 		for _, m := range s.Members {
@@ -469,7 +469,7 @@ func (l *runbookEnv) consul() {
 		m1.must("tenant", "add", "acme")
 		r.member, r.env = m1, append(m1.env(), "FLEETCTL_TENANT=acme")
 		r.mustRun("fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'")
-		eventually(t, "the instance is seen", func() bool {
+		eventually(t, "the instance is discovered", func() bool {
 			return strings.Contains(m1.fleetctl("host", "show", "--tenant", "acme", "shop.example.com").stdout, "198.51.100.9")
 		})
 		r.expectContains(r.mustRun("fleetctl host show shop.example.com"), "198.51.100.9")

@@ -63,7 +63,7 @@ func (l *runbookEnv) restore() {
 	l.m1.must("tenant", "add", "mistake")
 	r := l.chapterOn("Configure backups", l.m1, l.m1.env())
 	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
-	eventually(l.t, "the tenant is gone", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
+	eventually(l.t, "the tenant is deleted", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
 }
 
 func (l *runbookEnv) lostQuorum() {

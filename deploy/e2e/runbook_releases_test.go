@@ -15,8 +15,8 @@ func (l *runbookEnv) releases() {
 	}
 	r := l.chapterOn("Publish a release", l.m1, l.m1.env())
 	signers := []string{"KEY1", r.mustRun("fleetctl release key new signer1.key")}
-	for _, name := range []string{"bela", "carla", "dora"} {
-		signers = append(signers, strings.ToUpper(name), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
+	for _, name := range []string{"signer2", "signer3", "signer4"} {
+		signers = append(signers, "KEY"+strings.TrimPrefix(name, "signer"), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
 	}
 	signers = append(signers, "ONLINE", r.mustRun("fleetctl release key online"))
 	r.mustRun("fleetctl release key init releases.json --signer KEY1,KEY2,KEY3 --threshold 2 --online ONLINE", signers...)
@@ -24,12 +24,12 @@ func (l *runbookEnv) releases() {
 	if root := "fleetctl release key root releases.json"; r.shell(root).code == 0 {
 		l.t.Error("one signature was accepted, want two to be required")
 	}
-	l.sign(r, "bela")
+	l.sign(r, "signer2")
 	r.mustRun("fleetctl release key root releases.json > root.json")
 
 	r.mustRun("fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json")
 	r.expectContains(r.mustRun("fleetctl release key show releases.json"), "1.4.2", "0 of 2 signatures")
-	l.sign(r, "anna", "carla")
+	l.sign(r, "signer1", "signer3")
 	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"), "published: 1.4.2")
 	eventually(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
 	r.expectContains(r.mustRun("fleetctl release list"), "1.4.2", "linux/amd64")
@@ -43,11 +43,11 @@ func (l *runbookEnv) releases() {
 	stolen.expectContains(stolen.mustRun("fleetctl release key show releases.json"), "is signed")
 	stolen.mustRun("fleetctl release key rotate releases.json --signer KEY1,KEY2,KEY4", signers...)
 	stolen.mustRun("fleetctl release key sign releases.json --key signer1.key")
-	l.sign(r, "bela")
+	l.sign(r, "signer2")
 	stolen.mustRun("fleetctl release publish releases.json")
 	online := stolen.mustRun("fleetctl release key online --new --reason 'm2 was compromised'")
 	stolen.mustRun("fleetctl release key rotate releases.json --online ONLINE", "ONLINE", online)
-	l.sign(r, "anna", "dora")
+	l.sign(r, "signer1", "signer4")
 	stolen.expectContains(r.shell("fleetctl release publish releases.json").stdout, "published: 1.4.2")
 	stolen.expectContains(stolen.mustRun("fleetctl release list"), "1.4.2")
 
@@ -56,7 +56,7 @@ func (l *runbookEnv) releases() {
 	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr, "not authorized to sign the root or releases") {
 		l.t.Errorf("the stolen key can still sign: %s%s", rejected.stdout, rejected.stderr)
 	}
-	l.sign(r, "anna", "dora")
+	l.sign(r, "signer1", "signer4")
 	r.expectContains(r.shell("fleetctl release publish releases.json && fleetctl release list -o json").stdout, `"items":[]`)
 	l.patches()
 }
@@ -79,7 +79,7 @@ func (l *runbookEnv) patches() {
 	r.expectContains(r.mustRun("fleetctl node list --overdue"), "PATCHES")
 	r.expectContains(r.mustRun("fleetctl node show n1"), "kernel")
 	r.mustRun("fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot")
-	l.sign(r, "anna", "dora")
+	l.sign(r, "signer1", "signer4")
 	r.mustRun("fleetctl release publish releases.json")
 	for _, command := range []string{
 		"fleetctl rollout plan 2027-07-openssl", "fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'", "fleetctl rollout nodes",

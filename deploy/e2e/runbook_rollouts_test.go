@@ -33,7 +33,7 @@ func (l *runbookEnv) rollouts() {
 
 	r.mustRun("fleetctl freeze add --for 72h --reason 'the sale'")
 	r.mustRun("fleetctl rollout start 1.4.2 --group default --plan PLAN --reason 'ticket 7'", "PLAN", id)
-	eventually(l.t, "the rollout waits", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "ready") })
+	eventually(l.t, "the rollout is waiting", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "ready") })
 	r.expectContains(r.mustRun("fleetctl rollout status"), "waiting: freeze", "the sale", "ticket 7")
 	freeze, _, _ := strings.Cut(strings.Split(r.mustRun("fleetctl freeze list"), "\n")[1], " ")
 	r.mustRun("fleetctl freeze lift FREEZE", "FREEZE", freeze)

@@ -365,7 +365,7 @@ func (s *secrets) sendCustomerSecrets() {
 		s.addValue(classCustomer, fmt.Sprintf("token %d", i), []byte(token))
 		v.expect(s.t, http.StatusForbidden, attack(page)+"&password="+password+"&next="+url.QueryEscape("/?token="+token))
 	}
-	eventually(s.t, "their events are stored", func() bool { _, ok := eventOf(s.t, s.tenant(s.t), s.Tenant, page); return ok })
+	eventually(s.t, "the events are stored", func() bool { _, ok := eventOf(s.t, s.tenant(s.t), s.Tenant, page); return ok })
 }
 
 // rekey starts a new epoch and waits until the certificates have been renewed with new keys.

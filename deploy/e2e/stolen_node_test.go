@@ -157,8 +157,8 @@ func (a *hostScenario) checkCannotDecrypt(t *testing.T, disk string, old, fresh 
 		had   map[fleet.HostName]*x509.Certificate
 		want  map[fleet.HostName]*x509.Certificate
 	}{
-		"the intended node": {good, t.TempDir(), nil, fresh},
-		"the thief":         {thief, filepath.Join(disk, "state"), old, old},
+		"intended node": {good, t.TempDir(), nil, fresh},
+		"the thief":     {thief, filepath.Join(disk, "state"), old, old},
 	} {
 		certificates := &sni.Table{}
 		s, err := state.Open(state.Options{

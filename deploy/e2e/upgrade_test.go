@@ -52,7 +52,7 @@ func newUpgradeCluster(t *testing.T) *upgradeCluster {
 			t.Fatal(r.stderr)
 		}
 		m.launch()
-		u.await("three members vote", func() bool { return u.voters() == len(u.members) })
+		u.await("three members are voters", func() bool { return u.voters() == len(u.members) })
 	}
 	return u
 }
@@ -183,7 +183,7 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 
 	u.upgrade(m2)
 	m1.must("cluster", "transfer-leader", "--to", "m2")
-	u.await("the upgraded member leads", func() bool { return u.status(m1).Leader == "m2" })
+	u.await("the upgraded member is the leader", func() bool { return u.status(m1).Leader == "m2" })
 	if s := u.status(m2); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
 		t.Errorf("during the upgrade: format %d, older members %v", s.Format, s.OlderMembers)
 	}
@@ -196,7 +196,7 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	// An old member is killed and must catch up with entries written by the new leader.
 	kill(t, m3)
 	m3.launch()
-	u.await("the member that was killed is back", func() bool { return u.voters() == len(u.members) && u.status(m3).Applied >= u.status(m2).Applied })
+	u.await("the killed member has rejoined", func() bool { return u.voters() == len(u.members) && u.status(m3).Applied >= u.status(m2).Applied })
 
 	u.upgrade(m3)
 	u.upgrade(m1)

@@ -21,7 +21,7 @@ var processes = flag.Int("processes", 12, "number of seeded histories to run aga
 // The histories run in sequence against one control plane of three real processes.
 func TestRealProcesses_LinearizableUnderFaults(t *testing.T) {
 	if testing.Short() || *processes == 0 {
-		t.Skip("runs real processes")
+		t.Skip("slow: runs real processes")
 	}
 	c := startProcesses(t)
 	if !c.SmallDisks {

@@ -377,13 +377,13 @@ func rolesOf(root metadata.RootType) (r Roles, err error) {
 // PendingSignatures describes metadata that has not reached its signature threshold.
 type PendingSignatures struct {
 	// Subject is a description of the metadata to sign.
-	Subject string `json:"what"`
+	Subject string `json:"subject"`
 	// Threshold is the number of required signatures.
 	Threshold int `json:"threshold"`
 	// Signed is the list of keys that have signed.
 	Signed []ed25519.PublicKey `json:"signed,omitempty"`
 	// Unsigned is the list of authorized keys that have not signed.
-	Unsigned []ed25519.PublicKey `json:"others,omitempty"`
+	Unsigned []ed25519.PublicKey `json:"unsigned,omitempty"`
 }
 
 // PendingSignatures returns the metadata that still needs signatures. It does not verify signatures; see
@@ -429,7 +429,7 @@ func (r Repository) PendingSignatures() (out []PendingSignatures, err error) {
 			return nil, err
 		}
 	}
-	return out, errors.Join(addPending("the keys", root.Signed, metadata.ROOT, root.Signatures), addPending("the list of releases", root.Signed, metadata.TARGETS, t.Signatures))
+	return out, errors.Join(addPending("root metadata", root.Signed, metadata.ROOT, root.Signatures), addPending("release list", root.Signed, metadata.TARGETS, t.Signatures))
 }
 
 // Roles returns the keys that the latest root authorizes.

@@ -94,12 +94,12 @@ func TestCheckHost(t *testing.T) {
 		records []string
 		want    fleet.DNSFinding
 	}{
-		{"nothing is set", nil, fleet.DNSFinding{
+		{"no records", nil, fleet.DNSFinding{
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "api.example.com has no CNAME and no address", Action: setTraffic},
 		}},
-		{"both are set", []string{"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example."}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
-		{"both are set through other names", []string{
+		{"both records", []string{"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example."}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
+		{"both records via CNAME chains", []string{
 			"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example.",
 			"api.example.com. CNAME b.example.com.", "b.example.com. CNAME x.edge.example.",
 		}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
@@ -111,15 +111,15 @@ func TestCheckHost(t *testing.T) {
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to gone.example, which has no address", Action: setTraffic},
 		}},
-		{"some of the edge's addresses, and the proof", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1", "_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\""}, fleet.DNSFinding{Certificate: noDCV, Traffic: ok, OwnershipProven: true}},
-		{"the edge's address alone", []string{"api.example.com. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
-		{"the proof of another host", []string{"api.example.com. A 192.0.2.1", "_edgefleet.api.example.com. TXT y.edge.example"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
-		{"an alias of another host", []string{"api.example.com. CNAME www.example.com.", "www.example.com. CNAME y.edge.example.", "y.edge.example. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
-		{"the origin's address", []string{"api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
+		{"subset of edge addresses with ownership record", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1", "_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\""}, fleet.DNSFinding{Certificate: noDCV, Traffic: ok, OwnershipProven: true}},
+		{"edge address only", []string{"api.example.com. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
+		{"ownership record of another host", []string{"api.example.com. A 192.0.2.1", "_edgefleet.api.example.com. TXT y.edge.example"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
+		{"alias of another host", []string{"api.example.com. CNAME www.example.com.", "www.example.com. CNAME y.edge.example.", "y.edge.example. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
+		{"origin's address", []string{"api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com has the addresses 203.0.113.1, which are not the edge's", Action: setTraffic},
 		}},
-		{"the edge's address and the origin's", []string{"api.example.com. A 192.0.2.1", "api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
+		{"edge and origin addresses", []string{"api.example.com. A 192.0.2.1", "api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSPartial, Message: "api.example.com has addresses of the edge and others: 203.0.113.1", Action: "remove 203.0.113.1, or " + setTraffic},
 		}},

@@ -45,7 +45,7 @@ func testLedger(t *testing.T, open Open) {
 		must(t, s.Put(t.Context(), first))
 	}
 	acme := fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true}
-	want("all of it", events.LedgerQuery{}, acme)
+	want("no filter", events.LedgerQuery{}, acme)
 	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true})
 	want("another tenant", events.LedgerQuery{Tenant: "globex"})
 

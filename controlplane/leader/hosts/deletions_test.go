@@ -107,7 +107,7 @@ func (c *deletionCluster) manifestLoop() func(context.Context) error {
 	return (&manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}).Run
 }
 
-// lead runs loops until the test ends.
+// lead runs the leader loops until the test ends.
 func (c *deletionCluster) lead(loops ...func(context.Context) error) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var wg sync.WaitGroup

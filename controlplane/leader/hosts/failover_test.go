@@ -300,7 +300,9 @@ func (w *raftFixture) lead(m *raftMember, k *killer) (end func()) {
 	}
 	l, err := hosts.New(hosts.Options{
 		State: m.state(), Proposer: k, Fetch: fetch, Resolver: staticResolver(true), CAs: singleCA(issuer), Challenges: ch, Sealer: w.kek, Telemetry: tel, Scale: 0.01, Now: now,
-		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return errors.New("no edges here") },
+		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error {
+			return errors.New("no nodes in this test")
+		},
 	})
 	if err != nil {
 		w.t.Fatal(err)

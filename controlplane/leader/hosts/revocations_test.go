@@ -32,7 +32,7 @@ func (w *revocationFixture) Propose(ctx context.Context, h command.Header, b com
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.leaderLost {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "not the leader any more")
+		return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "no longer the leader")
 	}
 	return w.raft.Propose(ctx, h, b)
 }

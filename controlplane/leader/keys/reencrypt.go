@@ -71,7 +71,7 @@ func (l *ReencryptLoop) reencryptAll(ctx context.Context) (reencryptFailure, err
 		if n == 0 || ctx.Err() != nil {
 			return failed, nil
 		}
-		if _, err := l.Proposer.Propose(ctx, leader.Header("reseal", l.Now()), b); err != nil {
+		if _, err := l.Proposer.Propose(ctx, leader.Header("reencrypt", l.Now()), b); err != nil {
 			return failed, fmt.Errorf("re-encrypt %d secrets: %w", n, err)
 		}
 	}

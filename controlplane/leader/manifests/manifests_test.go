@@ -335,7 +335,7 @@ func TestLoop_UninitializedCluster(t *testing.T) {
 func TestLoop_RetriesPublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFixture(t, "a")
-		w.fail = errors.New("bus is away")
+		w.fail = errors.New("bus unavailable")
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		w.want("committed but not published", 1)

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// interval is how often triggers are evaluated.
+// interval is the trigger evaluation period.
 const interval = 15 * time.Second
 
 // Loop evaluates triggers.

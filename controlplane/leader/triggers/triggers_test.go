@@ -97,7 +97,7 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 			t.Error("trigger fired again for listed addresses")
 		}
 		mu.Lock()
-		suspects, failing = nil, errors.New("the store is away")
+		suspects, failing = nil, errors.New("store unavailable")
 		mu.Unlock()
 		time.Sleep(time.Hour)
 		synctest.Wait()

@@ -243,17 +243,17 @@ func TestScanner_FindsUnknownKeys(t *testing.T) {
 	for _, k := range samples(t) {
 		label, old := k.traditional(t)
 		for name, content := range map[string][]byte{
-			"PKCS #8":                  k.pkcs8(t),
-			"traditional DER":          old,
-			"PEM":                      pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: k.pkcs8(t)}),
-			"traditional PEM":          pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old}),
-			"PEM in JSON":              fmt.Appendf(nil, "%q", pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})),
-			"base64 of PKCS #8":        []byte(base64.StdEncoding.EncodeToString(k.pkcs8(t))),
-			"base64url of SEC 1":       []byte(base64.RawURLEncoding.EncodeToString(old)),
-			"base64 with line breaks":  []byte(strings.Join(split(base64.StdEncoding.EncodeToString(old), 64), "\n")),
-			"JWK":                      fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
-			"JWK within JSON":          fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
-			"a key among certificates": append(append([]byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"), pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})...), "more"...),
+			"PKCS #8":                 k.pkcs8(t),
+			"traditional DER":         old,
+			"PEM":                     pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: k.pkcs8(t)}),
+			"traditional PEM":         pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old}),
+			"PEM in JSON":             fmt.Appendf(nil, "%q", pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})),
+			"base64 of PKCS #8":       []byte(base64.StdEncoding.EncodeToString(k.pkcs8(t))),
+			"base64url of SEC 1":      []byte(base64.RawURLEncoding.EncodeToString(old)),
+			"base64 with line breaks": []byte(strings.Join(split(base64.StdEncoding.EncodeToString(old), 64), "\n")),
+			"JWK":                     fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
+			"JWK within JSON":         fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
+			"key among certificates":  append(append([]byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"), pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})...), "more"...),
 		} {
 			checkFound(t, s, keyscan.Unnamed, leak{k.class + " as " + name, content})
 		}
@@ -275,7 +275,7 @@ func TestScanner_NoFalsePositives(t *testing.T) {
 		"public key":        public,
 		"public key in PEM": pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
 		"text about keys":   []byte("give PEM that begins with -----BEGIN PRIVATE KEY----- and ends with -----END PRIVATE KEY-----"),
-		"half a key":        k.scalar[:len(k.scalar)/2],
+		"truncated key":     k.scalar[:len(k.scalar)/2],
 		"zeros":             make([]byte, 1<<20),
 		"random":            random(t, 1<<20),
 		"public JWK":        []byte(`{"kty":"EC","crv":"P-256","x":"` + strings.Repeat("A", 43) + `"}`),

@@ -280,7 +280,7 @@ func (a *app) certBudget() *cobra.Command {
 }
 
 func (a *app) showBudget(b apiv1.CertBudget) error {
-	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "FREE")
+	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "AVAILABLE AT")
 	for _, ca := range b.CAs {
 		name := fleet.CAName(ca.Directory)
 		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders), formatTime(ca.Orders.AvailableAt))

@@ -172,7 +172,7 @@ func (a *app) whoamiCommand() *cobra.Command {
 			t.row("token", w.Token.ID)
 			t.row("role", w.Token.Role)
 			t.row("tenant", w.Token.Tenant)
-			t.row("acts for", "the "+w.Party)
+			t.row("party", w.Party)
 			t.row("user", w.Token.Owner)
 			t.row("permissions", joinCompact(w.Permissions))
 			if !w.Token.ExpiresAt.IsZero() {

@@ -52,21 +52,21 @@ func (a *app) showZone(z apiv1.Zone) error {
 	if err := a.printLine(""); err != nil {
 		return err
 	}
-	t = newTable(a.Out, "SET", "NODE", "DNS", "SINCE", "RETURNS")
+	t = newTable(a.Out, "RECORD SET", "NODE", "STATUS", "SINCE", "RETURNS AT")
 	for _, s := range z.Sets {
 		for _, n := range s.Nodes {
-			in := "in"
+			status := "published"
 			if s.Frozen != nil {
-				in = "in, frozen"
+				status = "published, frozen"
 			}
-			t.row(s.Key, n, in, "", "")
+			t.row(s.Key, n, status, "", "")
 		}
 		for _, o := range s.Removed {
-			back := ""
+			returnsAt := ""
 			if !o.ReturnsAt.IsZero() {
-				back = a.age(o.ReturnsAt)
+				returnsAt = a.age(o.ReturnsAt)
 			}
-			t.row(s.Key, o.Node, "out: "+strings.ReplaceAll(o.Reason, "_", " "), a.age(o.At), back)
+			t.row(s.Key, o.Node, "removed: "+strings.ReplaceAll(o.Reason, "_", " "), a.age(o.At), returnsAt)
 		}
 	}
 	if err := t.flush(); err != nil {

@@ -55,7 +55,7 @@ func (a *app) freezeList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
+			return printTable(s, items, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "CREATED BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
 				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.CreatedBy, f.Reason, f.Only}
 			})
 		}),

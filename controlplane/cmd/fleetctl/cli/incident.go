@@ -96,12 +96,12 @@ func (a *app) showIncident(i fleet.Incident) error {
 	t.row("nodes", joinComma(i.Nodes))
 	t.row("tenants", joinComma(i.Tenants))
 	if i.HoldsRollouts && !i.IsResolved() {
-		t.row("holds", "rollouts, until resolved")
+		t.row("rollouts", "on hold until resolved")
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
-	t = newTable(a.Out, "TIME", "STATE", "BY", "REASON")
+	t = newTable(a.Out, "TIME", "STATE", "ACTOR", "REASON")
 	for _, e := range i.History {
 		t.row(e.At.Format(time.RFC3339), e.State, e.Actor, e.Reason)
 	}

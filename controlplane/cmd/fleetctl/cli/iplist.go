@@ -118,7 +118,7 @@ func (a *app) iplistList() *cobra.Command {
 	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 		q := client.IPListFilter{List: fleet.IPList(*list)}
-		header := []string{"TARGET", "LIST", "EXPIRES", "BY", "REASON", "AGE"}
+		header := []string{"TARGET", "LIST", "EXPIRES", "CREATED BY", "REASON", "AGE"}
 		items, err := s.ListIPListEntries(cmd.Context(), s.tenant, q, s.recordItems)
 		if err != nil {
 			return err
@@ -159,7 +159,7 @@ func (a *app) showChecked(c apiv1.ListCheckResult) error {
 		return err
 	}
 	if len(c.Entries)+len(c.Feeds) > 0 {
-		t := newTable(a.Out, "LIST", "COVERED BY", "EXPIRES", "BY", "REASON")
+		t := newTable(a.Out, "LIST", "COVERED BY", "EXPIRES", "CREATED BY", "REASON")
 		for _, e := range c.Entries {
 			t.row(e.List, e.Target, a.age(e.ExpiresAt), e.CreatedBy, e.Reason)
 		}
@@ -396,7 +396,7 @@ func (a *app) iplistFeeds() *cobra.Command {
 	return &cobra.Command{
 		Use: "feeds", Short: "List feeds", Args: exactArgs(), Example: "  fleetctl iplist feeds",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
-			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "BY", "REASON", "AGE"}
+			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "CREATED BY", "REASON", "AGE"}
 			items, err := s.ListFeeds(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err

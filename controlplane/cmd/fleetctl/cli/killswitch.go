@@ -75,7 +75,7 @@ func (a *app) killSwitchList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			err = printTable(s, switches, []string{"ID", "TYPE", "VALUE", "TENANT", "EXPIRES", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
+			err = printTable(s, switches, []string{"ID", "TYPE", "VALUE", "TENANT", "EXPIRES", "CREATED BY", "REASON"}, func(k fleet.KillSwitch) []any {
 				return []any{k.ID, k.Type, k.Value, k.Tenant, k.ExpiresAt.Format(time.RFC3339), k.CreatedBy, k.Reason}
 			})
 			if err != nil {

@@ -65,7 +65,7 @@ func (a *app) maskTest() *cobra.Command {
 		Long: `Show each value of a request before and after masking. An event contains only a short excerpt of the value that matched a
 rule, and never more than AFTER shows. Use --parameter, --point or --pattern to try a mask before adding it. The request is
 sent to the control plane and is not stored.`,
-		Example: "  fleetctl mask test --curl \"curl 'https://shop.example.com/login' -d 'user=ann&password=secret'\"\n  fleetctl mask test --request request.txt --parameter customer_number",
+		Example: "  fleetctl mask test --curl \"curl 'https://shop.example.com/login' -d 'user=alice&password=secret'\"\n  fleetctl mask test --request request.txt --parameter customer_number",
 	}
 	r, m := newRequestFlags(cmd), newMaskFlags(a, cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -226,7 +226,7 @@ func (a *app) releaseShow() *cobra.Command {
 			t.row("descriptor", r.Digest)
 			t.row("available", yesNo(r.Available))
 			t.row("open to ring", r.Ring)
-			t.row("follows", joinComma(r.UpgradesFrom))
+			t.row("upgrades from", joinComma(r.UpgradesFrom))
 			t.row("supported until", a.endOfLifeText(r.SupportedUntil))
 			for _, platform := range slices.Sorted(maps.Keys(r.Binaries)) {
 				p := r.Binaries[platform]

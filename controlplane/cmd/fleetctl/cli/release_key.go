@@ -213,7 +213,7 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			t.row("release signers", keyList(roles.Targets))
 			t.row("root signers", keyList(roles.Root))
 			t.row("threshold", roles.Threshold)
-			t.row("online", keyList(roles.Online))
+			t.row("online key", keyList(roles.Online))
 			for _, n := range releases {
 				t.row("release "+n.Version, "follows "+joinComma(n.UpgradesFrom))
 			}

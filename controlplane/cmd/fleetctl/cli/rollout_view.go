@@ -315,7 +315,7 @@ func (a *app) rolloutHistory() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
+			return printTable(s, items, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "STARTED BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
 				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.CreatedBy, r.Reason, r.Cause}
 			})
 		}),

@@ -110,7 +110,7 @@ func (a *app) rulesetHistory() *cobra.Command {
 		Long: "List changes to the tenant's rules, newest first. A version identifies the rules after that change and\n" +
 			"is accepted by 'ruleset diff', 'snapshot' and 'restore'.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
-			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
+			header := []string{"VERSION", "AGE", "ACTOR", "ADDED", "CHANGED", "DELETED", "REASON"}
 			items, err := s.ListRulesetVersions(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err

@@ -20,7 +20,7 @@ func (a *app) userCommand() *cobra.Command {
 func (a *app) userAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
-		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add carol --tenant acme --role analyst",
+		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add bob --tenant acme --role analyst",
 	}
 	in := apiv1.UserCreate{}
 	roles := rolesFlag(cmd)

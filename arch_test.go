@@ -1,4 +1,4 @@
-// Package edgefleet_test holds the tests of the repository as a whole: the architecture's rules.
+// Package edgefleet_test contains repository-wide tests of the architecture rules and the documentation.
 package edgefleet_test
 
 import (
@@ -23,9 +23,9 @@ const module = "github.com/edgefleet/edgefleet"
 // testSupport is the area that every other area may import. No binary links it.
 const testSupport = "fleet/sys/testenv"
 
-// arrows lists, for every area, the areas it may import. An area is the longest matching prefix of a package's path;
+// allowedImports maps each area to the areas it may import. An area is the longest matching prefix of a package's path;
 // a package may always import its own area. An unknown area fails the test.
-var arrows = map[string][]string{
+var allowedImports = map[string][]string{
 	"fleet":         {},
 	"observability": {"fleet"},
 	"rollout":       {"fleet"},
@@ -76,14 +76,14 @@ var arrows = map[string][]string{
 // deterministic lists the packages whose code runs inside FSM.Apply.
 var deterministic = []string{"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/hoststate"}
 
-// notLinked lists, for each binary that faces attackers, modules that it must not contain.
-var notLinked = map[string][]string{
+// forbiddenDeps maps each exposed binary to the modules that it must not link.
+var forbiddenDeps = map[string][]string{
 	"edgenode/cmd/edgenode":       {"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul", "github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite", module + "/controlplane"},
 	"edgenode/cmd/edgesupervisor": {"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul", "github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite", module + "/controlplane", "github.com/corazawaf/coraza"},
 	"controlplane/cmd/fleetctl":   {"github.com/hashicorp/raft/", "github.com/hashicorp/consul", "github.com/nats-io/nats-server", "github.com/corazawaf/coraza", "github.com/minio", "modernc.org/sqlite"},
 }
 
-// maxLines is the length at which a file is split by concern.
+// maxLines is the maximum length of a non-test source file.
 const maxLines = 600
 
 type pkg struct {
@@ -109,40 +109,40 @@ func packages(t *testing.T, args ...string) []pkg {
 	}
 }
 
-// area is the longest key of arrows that is rel or a directory above it.
-func area(importPath string) (name string, ours bool) {
-	rel, ours := strings.CutPrefix(importPath, module+"/")
-	if !ours {
+// area returns the longest key of allowedImports that contains importPath, and whether the path is in this module.
+func area(importPath string) (name string, inModule bool) {
+	rel, inModule := strings.CutPrefix(importPath, module+"/")
+	if !inModule {
 		return "", false
 	}
 	for a := rel; a != "."; a = filepath.Dir(a) {
-		if _, ok := arrows[a]; ok {
+		if _, ok := allowedImports[a]; ok {
 			return a, true
 		}
 	}
 	return rel, true
 }
 
-func TestImportArrows(t *testing.T) {
+func TestImports_FollowLayering(t *testing.T) {
 	for _, p := range packages(t, "./...") {
-		from, ours := area(p.ImportPath)
-		if !ours {
+		from, inModule := area(p.ImportPath)
+		if !inModule {
 			continue
 		}
-		allowed, known := arrows[from]
+		allowed, known := allowedImports[from]
 		if !known {
-			t.Errorf("%s: no arrows declared for %q", p.ImportPath, from)
+			t.Errorf("%s: area %q is missing from allowedImports", p.ImportPath, from)
 		}
 		for _, imp := range p.Imports {
-			to, ours := area(imp)
-			if ours && to != from && to != testSupport && !slices.Contains(allowed, to) {
+			to, inModule := area(imp)
+			if inModule && to != from && to != testSupport && !slices.Contains(allowed, to) {
 				t.Errorf("%s must not import %s", p.ImportPath, imp)
 			}
 		}
 	}
 }
 
-func TestDomainImportsTheStandardLibraryOnly(t *testing.T) {
+func TestDomain_ImportsOnlyStandardLibrary(t *testing.T) {
 	for _, p := range packages(t, "./fleet", "./fleet/manifest", "./fleet/bundle", "./fleet/audit") {
 		for _, imp := range p.Imports {
 			if strings.Contains(strings.Split(imp, "/")[0], ".") && !strings.HasPrefix(imp, module+"/fleet") {
@@ -152,8 +152,8 @@ func TestDomainImportsTheStandardLibraryOnly(t *testing.T) {
 	}
 }
 
-func TestEdgeBinariesLinkNoControlPlane(t *testing.T) {
-	for binary, banned := range notLinked {
+func TestBinaries_DoNotLinkForbiddenDeps(t *testing.T) {
+	for binary, banned := range forbiddenDeps {
 		for _, p := range packages(t, "-deps", "./"+binary) {
 			for _, b := range banned {
 				if p.ImportPath == b || strings.HasPrefix(p.ImportPath, strings.TrimSuffix(b, "/")+"/") {
@@ -172,7 +172,7 @@ func TestBinaries_DoNotLinkTestSupport(t *testing.T) {
 	}
 }
 
-func TestStateMachineIsDeterministic(t *testing.T) {
+func TestFSM_IsDeterministic(t *testing.T) {
 	banned := map[string]string{"time.Now": "take the time from the command", "time.Since": "take the time from the command", "rand.": "take randomness from the command"}
 	for _, p := range packages(t, "./...") {
 		rel := strings.TrimPrefix(p.ImportPath, module+"/")
@@ -188,12 +188,12 @@ func TestStateMachineIsDeterministic(t *testing.T) {
 			ast.Inspect(file, func(n ast.Node) bool {
 				switch n := n.(type) {
 				case *ast.GoStmt:
-					t.Errorf("%s: no goroutines in %s", fset.Position(n.Pos()), rel)
+					t.Errorf("%s: %s must not start goroutines", fset.Position(n.Pos()), rel)
 				case *ast.SelectorExpr:
 					x, ok := n.X.(*ast.Ident)
-					for bad, why := range banned {
+					for bad, hint := range banned {
 						if ok && strings.HasPrefix(x.Name+"."+n.Sel.Name, bad) {
-							t.Errorf("%s: %s.%s in %s: %s", fset.Position(n.Pos()), x.Name, n.Sel.Name, rel, why)
+							t.Errorf("%s: %s.%s in %s: %s", fset.Position(n.Pos()), x.Name, n.Sel.Name, rel, hint)
 						}
 					}
 				}
@@ -203,7 +203,7 @@ func TestStateMachineIsDeterministic(t *testing.T) {
 	}
 }
 
-func TestEveryPackageHasADoc(t *testing.T) {
+func TestPackages_HaveDocComment(t *testing.T) {
 	for _, p := range packages(t, "./...") {
 		if len(p.GoFiles) > 0 && p.Doc == "" {
 			t.Errorf("%s has no package comment", p.ImportPath)
@@ -211,7 +211,7 @@ func TestEveryPackageHasADoc(t *testing.T) {
 	}
 }
 
-func TestNoFileIsTooLong(t *testing.T) {
+func TestFiles_WithinLineLimit(t *testing.T) {
 	for _, p := range packages(t, "./...") {
 		for _, f := range p.GoFiles {
 			file, err := os.Open(filepath.Join(p.Dir, f))

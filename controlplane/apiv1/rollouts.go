@@ -89,7 +89,7 @@ type (
 	RolloutAction struct {
 		// Action is the action to perform.
 		Action string     `json:"action" enum:"pause,resume,promote,abort,retry,rollback,throttle"`
-		Pace   fleet.Pace `json:"pace,omitzero" doc:"For slow: lower concurrency or a longer bake time."`
+		Pace   fleet.Pace `json:"pace,omitzero" doc:"For throttle: lower concurrency or a longer bake time."`
 		Waves  int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"For promote: number of waves, including the canary, that skip gate evaluation. Zero means the current wave."`
 	}
 	// ReleasePromote is the request to promote a release to the next ring.

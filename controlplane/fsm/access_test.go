@@ -220,7 +220,7 @@ func TestApply_RechecksCaller(t *testing.T) {
 func TestAccessPut_TwoPersonApproval(t *testing.T) {
 	two := []command.Body{user("alice", fleet.RoleAdministrator), issueToken("u1", "alice", "alice"), user("bob", fleet.RoleAdministrator)}
 	runCases(t, []testCase{
-		{name: "nobody", when: twoPersonApproval(true), wantErr: fleet.ErrConflict, errContains: "0 of the vendor's users"},
+		{name: "no approvers", when: twoPersonApproval(true), wantErr: fleet.ErrConflict, errContains: "0 of the vendor's users"},
 		{name: "second user has no personal token", given: append(two, issueToken("u2", "bob", "alice")), when: twoPersonApproval(true), wantErr: fleet.ErrConflict, errContains: "1 of"},
 		{name: "two", given: append(two, issueToken("u2", "bob", "bob")), when: twoPersonApproval(true), object: "access"},
 		{name: "zero token lifetime", when: with(twoPersonApproval(false), func(b *command.AccessPut) { b.Policy.MaxTokenDays = 0 }), wantErr: fleet.ErrInvalid},

@@ -225,7 +225,7 @@ func commit(o fleet.OrderID, h fleet.HostName, tenantID fleet.TenantID, generati
 }
 
 func challenge(h fleet.HostName, via fleet.ChallengeType, token string) command.ChallengePut {
-	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "whoever", Token: token, Response: "response"}}
+	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "other", Token: token, Response: "response"}}
 }
 
 func advanceManifest(kind fleet.ManifestKind, generation uint64) command.ManifestsAdvance {

@@ -100,7 +100,7 @@ func TestHosts(t *testing.T) {
 	})
 }
 
-func TestChallengesOrdersAndCertificates(t *testing.T) {
+func TestApply_ChallengesOrdersAndCertificates(t *testing.T) {
 	runCases(t, []testCase{
 		{name: "challenge gets the host's tenant", when: challenge("www.beta.example", fleet.ChallengeDNS01, "t"), object: "challenge/www.beta.example", tenant: "beta", then: func(t *testing.T, v *state.View) {
 			for _, c := range v.Challenges() {
@@ -138,7 +138,9 @@ func TestChallengesOrdersAndCertificates(t *testing.T) {
 		{name: "order without ID", when: order("", "www.beta.example", "beta", 1), wantErr: fleet.ErrInvalid, errContains: "order"},
 		{name: "second order for host", when: order("oa3", "a.example.com", "acme", 2), wantErr: fleet.ErrConflict, errContains: "in progress"},
 		{name: "duplicate order ID", when: order("oa2", "a.example.com", "acme", 2), wantErr: fleet.ErrConflict},
-		{name: "record failed attempt", when: with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create, b.Order.Attempts, b.Order.Problem = false, 1, "CA said no" }), object: "order/oa2", tenant: "acme"},
+		{name: "record failed attempt", when: with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) {
+			b.Create, b.Order.Attempts, b.Order.Problem = false, 1, "CA rejected the order"
+		}), object: "order/oa2", tenant: "acme"},
 		{name: "update unknown order", when: with(order("o9", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create = false }), wantErr: fleet.ErrNotFound},
 		{name: "change host of order", when: with(order("oa2", "www.beta.example", "beta", 2), func(b *command.OrderPut) { b.Create = false }), wantErr: fleet.ErrConflict, errContains: "needs a new order"},
 		{name: "change key of order", when: with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create, b.Order.SPKI = false, "other" }), wantErr: fleet.ErrConflict},

@@ -159,11 +159,11 @@ func fakeProbe(l net.Listener, cfg string) {
 	s.StartTLS() // stops when the process exits
 }
 
-// fakeSession relays the contents of the file "heard" to the supervisor as a member's response.
+// fakeSession relays the contents of the file "response" to the supervisor as a member's response.
 func fakeSession(ctx context.Context, w *handoff.Worker, dir string) {
 	for ctx.Err() == nil {
 		var set fleet.ManifestSet
-		if b, err := os.ReadFile(filepath.Join(dir, "heard")); err == nil && json.Unmarshal(b, &set) == nil {
+		if b, err := os.ReadFile(filepath.Join(dir, "response")); err == nil && json.Unmarshal(b, &set) == nil {
 			_ = w.Send(handoff.Message{Relayed: &set})
 		}
 		<-time.After(100 * time.Millisecond)

@@ -69,10 +69,10 @@ func (m *managed) deliver(set fleet.ManifestSet) {
 	m.t.Helper()
 	b, err := json.Marshal(set)
 	if err == nil {
-		err = os.WriteFile(filepath.Join(m.dir, "heard.new"), b, 0o600)
+		err = os.WriteFile(filepath.Join(m.dir, "response.new"), b, 0o600)
 	}
 	if err == nil {
-		err = os.Rename(filepath.Join(m.dir, "heard.new"), filepath.Join(m.dir, "heard"))
+		err = os.Rename(filepath.Join(m.dir, "response.new"), filepath.Join(m.dir, "response"))
 	}
 	if err != nil {
 		m.t.Fatal(err)
@@ -318,7 +318,7 @@ func TestUpdate_SupervisorPollsDirectly(t *testing.T) {
 	m.plane.mu.Lock()
 	m.plane.assignment = m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch})
 	m.plane.mu.Unlock()
-	if err := os.Remove(filepath.Join(m.dir, "heard")); err != nil {
+	if err := os.Remove(filepath.Join(m.dir, "response")); err != nil {
 		t.Fatal(err)
 	}
 	m.waitState(fleet.SupervisorCommitted)

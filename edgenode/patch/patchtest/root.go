@@ -89,7 +89,7 @@ func (r *Root) Run(name string, args ...string) string {
 func (r *Root) AddPackage(archive, name, version, depends, script string) {
 	r.t.Helper()
 	dir, out := filepath.Join(r.t.TempDir(), name), filepath.Join(r.Work, archive)
-	control := fmt.Sprintf("Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: nobody <nobody@example.com>\nDescription: of a test\n", name, version)
+	control := fmt.Sprintf("Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: nobody <nobody@example.com>\nDescription: test package\n", name, version)
 	if depends != "" {
 		control += "Depends: " + depends + "\n"
 	}

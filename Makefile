@@ -89,7 +89,7 @@ SEEDS ?= 200
 SEED ?= 1
 PROCESSES ?= 12
 test-fault: ## Run fault histories: SEEDS=200 on fake time and PROCESSES=12 with real processes, starting at SEED=1
-	$(TEST) $(FAULT) -timeout $$((30 + $(PROCESSES) / 4))m -seeds $(SEEDS) -damages $(SEEDS) -processes $(PROCESSES) -seed $(SEED)
+	$(TEST) $(FAULT) -timeout $$((30 + $(PROCESSES) / 4))m -seeds $(SEEDS) -corruptions $(SEEDS) -processes $(PROCESSES) -seed $(SEED)
 
 test-load: peers ## Run every load scenario at its smallest size
 	$(TEST) -timeout 30m $(LOAD)

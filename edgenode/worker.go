@@ -349,7 +349,7 @@ func resolver(address string) *net.Resolver {
 	}
 }
 
-// Options configure a worker. Fields are required unless documented as optional.
+// Options configures a worker. Fields are required unless documented as optional.
 type Options struct {
 	Config   config.Config
 	Identity *identity.Identity

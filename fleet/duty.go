@@ -59,7 +59,7 @@ const (
 	DutyNodeUpdate    DutyID = "D11"
 	DutyAttestation   DutyID = "D12"
 	DutyContinuity    DutyID = "D13"
-	DutyLeavers       DutyID = "D14"
+	DutyOffboarding   DutyID = "D14"
 	DutyMasking       DutyID = "D15"
 	DutyPersonnel     DutyID = "D16"
 	DutyAccess        DutyID = "D17"
@@ -102,7 +102,7 @@ var Duties = []Duty{
 	{DutyNodeUpdate, "applying node updates", owners(Vendor, Client, Client)},
 	{DutyAttestation, "attestation report on request", owners(Vendor, Vendor, NoParty)},
 	{DutyContinuity, "business continuity and disaster recovery plan", owners(Vendor, Client, Client)},
-	{DutyLeavers, "removing terminated users", owners(Client, Client, Client)},
+	{DutyOffboarding, "removing terminated users", owners(Client, Client, Client)},
 	{DutyMasking, "masking rules", owners(Client, Client, Client)},
 	{DutyPersonnel, "notifying of personnel changes", owners(Client, Client, NoParty)},
 	{DutyAccess, "internal access controls", owners(Vendor, Client, Client)},

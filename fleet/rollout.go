@@ -137,27 +137,27 @@ const (
 	NodeRolloutStuck NodeRolloutState = "rollback_stuck"
 	// NodeRolloutFailed means that the rollout halted and cannot be rolled back. An operator must intervene.
 	NodeRolloutFailed     NodeRolloutState = "failed"
-	NodeRolloutCancelled  NodeRolloutState = "cancelled"
+	NodeRolloutCanceled   NodeRolloutState = "canceled"
 	NodeRolloutSuperseded NodeRolloutState = "superseded"
 )
 
 // nodeRolloutTransitions maps each state to its allowed successors.
 var nodeRolloutTransitions = map[NodeRolloutState][]NodeRolloutState{
-	NodeRolloutDraft:      {NodeRolloutValidating, NodeRolloutCancelled, NodeRolloutSuperseded},
-	NodeRolloutValidating: {NodeRolloutReady, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
-	NodeRolloutReady:      {NodeRolloutActive, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
-	NodeRolloutActive:     {NodeRolloutPaused, NodeRolloutFrozen, NodeRolloutHalted, NodeRolloutSucceeded, NodeRolloutCancelled, NodeRolloutSuperseded},
+	NodeRolloutDraft:      {NodeRolloutValidating, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutValidating: {NodeRolloutReady, NodeRolloutRejected, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutReady:      {NodeRolloutActive, NodeRolloutRejected, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutActive:     {NodeRolloutPaused, NodeRolloutFrozen, NodeRolloutHalted, NodeRolloutSucceeded, NodeRolloutCanceled, NodeRolloutSuperseded},
 	// A release can also fail while the rollout is on hold.
-	NodeRolloutPaused:      {NodeRolloutActive, NodeRolloutHalted, NodeRolloutCancelled, NodeRolloutSuperseded},
-	NodeRolloutFrozen:      {NodeRolloutActive, NodeRolloutPaused, NodeRolloutHalted, NodeRolloutCancelled, NodeRolloutSuperseded},
+	NodeRolloutPaused:      {NodeRolloutActive, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutFrozen:      {NodeRolloutActive, NodeRolloutPaused, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded},
 	NodeRolloutHalted:      {NodeRolloutRollingBack, NodeRolloutFailed},
 	NodeRolloutRollingBack: {NodeRolloutRolledBack, NodeRolloutStuck},
-	NodeRolloutStuck:       {NodeRolloutRollingBack, NodeRolloutCancelled, NodeRolloutSuperseded},
+	NodeRolloutStuck:       {NodeRolloutRollingBack, NodeRolloutCanceled, NodeRolloutSuperseded},
 	// Only when an operator retries.
 	NodeRolloutFailed: {NodeRolloutActive},
 	// Only when an operator rolls back.
 	NodeRolloutSucceeded: {NodeRolloutHalted},
-	NodeRolloutCancelled: {NodeRolloutHalted},
+	NodeRolloutCanceled:  {NodeRolloutHalted},
 }
 
 // CanTransitionTo reports whether a rollout may move from s to next.
@@ -173,7 +173,7 @@ func (s NodeRolloutState) IsPending() bool {
 // IsTerminal reports whether a rollout stays in state s until an operator intervenes.
 func (s NodeRolloutState) IsTerminal() bool { return slices.Contains(nodeRolloutTerminalStates, s) }
 
-var nodeRolloutTerminalStates = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCancelled, NodeRolloutSuperseded}
+var nodeRolloutTerminalStates = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCanceled, NodeRolloutSuperseded}
 
 // RolloutCause is the machine-readable reason for a rollout's state.
 type RolloutCause string

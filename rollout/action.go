@@ -55,10 +55,10 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 		}
 		r.Promoted = max(r.Promoted, waves)
 	case ActionAbort:
-		if r.State.IsTerminal() && r.State != fleet.NodeRolloutStuck || !r.State.CanTransitionTo(fleet.NodeRolloutCancelled) {
+		if r.State.IsTerminal() && r.State != fleet.NodeRolloutStuck || !r.State.CanTransitionTo(fleet.NodeRolloutCanceled) {
 			return conflict("it has finished or is rolling back")
 		}
-		a.transition(fleet.NodeRolloutCancelled, fleet.CauseOperator, reason)
+		a.transition(fleet.NodeRolloutCanceled, fleet.CauseOperator, reason)
 	case ActionRetry:
 		if r.State == fleet.NodeRolloutStuck && !s.Busy {
 			r.Epoch++
@@ -76,8 +76,8 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 			a.transition(fleet.NodeRolloutActive, "", "")
 		}
 	case ActionRollback:
-		if a.kind.rollbackRefusal != "" {
-			return conflict(a.kind.rollbackRefusal)
+		if a.kind.noRollbackReason != "" {
+			return conflict(a.kind.noRollbackReason)
 		}
 		if !r.State.CanTransitionTo(fleet.NodeRolloutHalted) || s.Busy {
 			return conflict("its state or another rollout in progress prevents a rollback")

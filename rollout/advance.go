@@ -143,7 +143,7 @@ func (a *planner) decide() {
 		a.startRollback()
 	case fleet.NodeRolloutRollingBack:
 		a.stepRollback()
-	case fleet.NodeRolloutCancelled, fleet.NodeRolloutSuperseded, fleet.NodeRolloutRejected, fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
+	case fleet.NodeRolloutCanceled, fleet.NodeRolloutSuperseded, fleet.NodeRolloutRejected, fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
 		a.cancelUnstarted()
 	}
 }

@@ -137,7 +137,7 @@ func explore(t *testing.T, nodes int) {
 		}
 	}
 	t.Logf("%d states: %v", len(seen), states)
-	for _, s := range []fleet.NodeRolloutState{fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutCancelled, fleet.NodeRolloutFrozen, fleet.NodeRolloutPaused} {
+	for _, s := range []fleet.NodeRolloutState{fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutCanceled, fleet.NodeRolloutFrozen, fleet.NodeRolloutPaused} {
 		if states[s] == 0 {
 			t.Errorf("state %s was never reached", s)
 		}

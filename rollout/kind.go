@@ -28,8 +28,8 @@ type KindPolicy struct {
 
 	// irreversible releases halt at the first failed node and then fail instead of rolling back.
 	irreversible bool
-	// rollbackRefusal, if not empty, is the reason that an operator may not request a rollback.
-	rollbackRefusal string
+	// noRollbackReason, if not empty, is the reason that an operator may not request a rollback.
+	noRollbackReason string
 
 	// ignoresBlockers exempts the rollout from freezes, update windows and waiting for other rollouts.
 	ignoresBlockers bool
@@ -66,7 +66,7 @@ var kindPolicies = map[fleet.ReleaseKind]KindPolicy{
 		resolve:           resolveSwitches,
 		manifest:          fleet.ReleaseKillSwitch.ManifestKind(),
 		reportTimeout:     switchTimeout,
-		rollbackRefusal:   "it follows the active kill switches; change them with 'fleetctl killswitch on' or 'off'",
+		noRollbackReason:  "it follows the active kill switches; change them with 'fleetctl killswitch on' or 'off'",
 		ignoresBlockers:   true,
 		startsWavesAtOnce: true,
 		resumesAtOnce:     true,
@@ -74,12 +74,12 @@ var kindPolicies = map[fleet.ReleaseKind]KindPolicy{
 		MitigatesIncident: true,
 	},
 	fleet.ReleaseOSPatch: {
-		skipReason:      patchSkipReason,
-		currentVersion:  func(Request, fleet.Node) string { return "" },
-		updateSeconds:   300,
-		offlineTimeout:  patchTimeout,
-		irreversible:    true,
-		rollbackRefusal: "patches cannot be rolled back; deploy a patch plan with later versions",
+		skipReason:       patchSkipReason,
+		currentVersion:   func(Request, fleet.Node) string { return "" },
+		updateSeconds:    300,
+		offlineTimeout:   patchTimeout,
+		irreversible:     true,
+		noRollbackReason: "patches cannot be rolled back; deploy a patch plan with later versions",
 	},
 }
 

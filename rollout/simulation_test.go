@@ -216,7 +216,7 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 		}
 	}
 	for _, o := range assignments {
-		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCancelled) && w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
+		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCanceled) && w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
 			fail("rollout is %s, but node %s is assigned %s", w.rollout.State, o.Node, o.Step)
 		}
 		if w.rollout.State == fleet.NodeRolloutRollingBack && o.Step == fleet.StepSwitch && o.Release != w.stable.Version {

@@ -101,7 +101,7 @@ func (a *API) registerUsers() {
 	server.Handle(a.Server, server.Operation{
 		ID: "user-disable", Tag: tagUsers,
 		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/users/{id}/disable",
-		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyOffboarding,
 		Audit: command.TypeUserPut, Status: http.StatusOK,
 		Summary:     "Disable a tenant user",
 		Description: "Their tokens stop working on all members immediately.",
@@ -109,14 +109,14 @@ func (a *API) registerUsers() {
 	server.Handle(a.Server, server.Operation{
 		ID: "user-enable", Tag: tagUsers,
 		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/users/{id}/enable",
-		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyOffboarding,
 		Audit: command.TypeUserPut, Status: http.StatusOK,
 		Summary: "Enable a disabled tenant user",
 	}, a.userEnable)
 	server.Handle(a.Server, server.Operation{
 		ID: "user-delete", Tag: tagUsers,
 		Method: http.MethodDelete, Path: "/v1/tenants/{tenant}/users/{id}",
-		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyLeavers,
+		Scope: server.TenantOwn, Permission: fleet.PermUsersWrite, Duty: fleet.DutyOffboarding,
 		Audit:   command.TypeUserDelete,
 		Summary: "Delete a tenant user and their tokens",
 	}, a.userDelete)

@@ -54,17 +54,17 @@ func (r *Registrar) takenOver(ctx context.Context, name string) (elsewhere, here
 		return nil, nil, err
 	}
 	elsewhere, here = map[string]bool{}, map[string]bool{}
-	mine := map[string]bool{}
+	owned := map[string]bool{}
 	for _, e := range entries {
 		if r.belongsToCluster(e) && e.Service.Meta[metaMember] == string(r.o.Member) {
-			mine[e.Service.ID] = true
+			owned[e.Service.ID] = true
 		}
 	}
 	for _, e := range entries {
 		if !r.belongsToCluster(e) || e.Service.Meta[metaMember] == string(r.o.Member) {
 			continue
 		}
-		if mine[e.Service.ID] {
+		if owned[e.Service.ID] {
 			elsewhere[e.Service.Meta[metaObject]] = true
 		} else {
 			here[e.Service.ID] = true

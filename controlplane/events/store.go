@@ -172,7 +172,7 @@ func (s *Store) Put(ctx context.Context, evs []fleet.Event) error {
 	}
 	s.met.stored(ctx, len(fresh), len(evs)-len(fresh), s.o.Now().Sub(start))
 	if s.Shared() {
-		fresh = s.tail.unseen(evs) // another member may have stored them first
+		fresh = s.tail.deduplicate(evs) // another member may have stored them first
 	}
 	s.tail.publish(ctx, fresh)
 	return nil

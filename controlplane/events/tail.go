@@ -32,8 +32,8 @@ type tail struct {
 // maxRecent limits the IDs retained for deduplication.
 const maxRecent = 8192
 
-// unseen filters out the events that it returned recently.
-func (t *tail) unseen(evs []fleet.Event) (unseen []fleet.Event) {
+// deduplicate filters out the events that it returned recently.
+func (t *tail) deduplicate(evs []fleet.Event) (unseen []fleet.Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.recent == nil {

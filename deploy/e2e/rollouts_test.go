@@ -167,7 +167,7 @@ func (d *loadedFleet) testStuckRollback() {
 	})
 	d.rollout(fleet.ExitOK, "is active", "throttle", "--max-unavailable", "1", "--bake", "1h")
 	d.awaitRollout("bakes for an hour", func(r fleet.NodeRollout) bool { return r.Policy.Waves[0].Bake == 3600 })
-	d.rollout(fleet.ExitOK, "is cancelled", "abort", "--yes", "--reason", "ticket 8")
+	d.rollout(fleet.ExitOK, "is canceled", "abort", "--yes", "--reason", "ticket 8")
 	d.do("kill", canary)
 	d.rollout(fleet.ExitOK, "", "rollback", "--yes")
 	d.awaitRollout("is stuck", func(r fleet.NodeRollout) bool { return r.State == fleet.NodeRolloutStuck })

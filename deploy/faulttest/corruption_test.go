@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-var damages = flag.Int("damages", 24, "number of seeded corruptions to test")
+var corruptions = flag.Int("corruptions", 24, "number of seeded corruptions to test")
 
 // A member with a corrupted directory must either fail to open with ErrCorrupt or recover every acknowledged change.
 func TestCorruptDirectory_RejectedOrRecovered(t *testing.T) {
@@ -27,7 +27,7 @@ func TestCorruptDirectory_RejectedOrRecovered(t *testing.T) {
 	ledger := faulttest.NewLedger()
 	synctest.Test(t, func(t *testing.T) { fill(t, good, ledger) })
 	rejected, recovered := 0, 0
-	for i := range *damages {
+	for i := range *corruptions {
 		seed := *firstSeed + uint64(i)
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			bad := filepath.Join(t.TempDir(), "raft")
@@ -48,7 +48,7 @@ func TestCorruptDirectory_RejectedOrRecovered(t *testing.T) {
 		})
 	}
 	t.Logf("%d rejected, %d recovered", rejected, recovered)
-	if *damages > 5 && rejected == 0 || *damages > 20 && recovered == 0 {
+	if *corruptions > 5 && rejected == 0 || *corruptions > 20 && recovered == 0 {
 		t.Errorf("%d rejected and %d recovered, want some of each", rejected, recovered)
 	}
 }

@@ -233,7 +233,7 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 	if seg.response != nil {
 		in := x.input(x.takeParsed())
 		in.Response = seg.response
-		return delay, n.conclude(ctx, x.proxy.options.Inspector.Inspect(ctx, in), in)
+		return delay, n.applyDecision(ctx, x.proxy.options.Inspector.Inspect(ctx, in), in)
 	}
 	if seg.compressed {
 		if seg, err = n.inflate(seg); err != nil {
@@ -248,7 +248,7 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 		return delay, err
 	}
 	d := x.proxy.options.Inspector.Inspect(ctx, in)
-	if err := n.conclude(ctx, d, in); err != nil {
+	if err := n.applyDecision(ctx, d, in); err != nil {
 		return delay, err
 	}
 	x.retainParsed(in, len(d.Events) == 0 && d.EngineError == nil && !in.RulesMissing)
@@ -286,7 +286,7 @@ func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateD
 	seg.truncated = true
 	in, d := inspect()
 	if d.Block && d.Reason != rules.BlockedFailure {
-		return delay, n.conclude(ctx, d, in)
+		return delay, n.applyDecision(ctx, d, in)
 	}
 	x.noteFindings(d)
 	return delay, err
@@ -317,8 +317,8 @@ func (n *inspection) takeRate(in waf.Input, seg segment) (rateDelay, error) {
 	return n.x.takeRate(in.Request)
 }
 
-// conclude records a decision. It returns a *rejection if the decision blocks.
-func (n *inspection) conclude(ctx context.Context, d waf.Decision, in waf.Input) error {
+// applyDecision records a decision. It returns a *rejection if the decision blocks.
+func (n *inspection) applyDecision(ctx context.Context, d waf.Decision, in waf.Input) error {
 	n.x.noteFindings(d)
 	n.x.recordCanary(ctx, d, in)
 	if !d.Block || !n.enforced {

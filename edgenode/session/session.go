@@ -34,7 +34,7 @@ type Store interface {
 	Reports() []fleet.ManifestReport
 }
 
-// Options configure a Session. Fields are required unless documented as optional.
+// Options configures a Session. Fields are required unless documented as optional.
 type Options struct {
 	Node    fleet.NodeID
 	Group   fleet.GroupName

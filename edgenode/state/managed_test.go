@@ -148,8 +148,8 @@ func TestManaged_RunsAssignedRelease(t *testing.T) {
 
 func TestManaged_RejectsUntrustedRelease(t *testing.T) {
 	v := newVendor(t)
-	good, stranger := v.release("1.0.0", "xyzzy", v.keys[0]), newVendor(t)
-	stranger.keys[0] = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	good, untrusted := v.release("1.0.0", "xyzzy", v.keys[0]), newVendor(t)
+	untrusted.keys[0] = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	withdrawn := v.release("1.1.0", "plugh", v.keys[0])
 	corrupt := v.release("1.2.0", "corrupt", v.keys[0])
 	v.blobs[digest(t, corrupt)] = []byte("other rules")
@@ -161,7 +161,7 @@ func TestManaged_RejectsUntrustedRelease(t *testing.T) {
 		wantReason string
 	}{
 		"unsigned":                 {fleet.ManagedBundle{Release: v.release("2.0.0", "a")}, "signed by 0"},
-		"signed by an unknown key": {fleet.ManagedBundle{Release: v.release("2.0.0", "b", stranger.keys[0])}, "signed by 0"},
+		"signed by an unknown key": {fleet.ManagedBundle{Release: v.release("2.0.0", "b", untrusted.keys[0])}, "signed by 0"},
 		"modified statement":       {fleet.ManagedBundle{Release: &changed}, "signed by 0"},
 		"withdrawn":                {fleet.ManagedBundle{Release: withdrawn, Withdrawn: []fleet.Digest{digest(t, withdrawn)}}, "withdrawn"},
 	} {

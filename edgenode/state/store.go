@@ -23,7 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Options configure a Store. All fields are required except OwnAddresses, HasGeoData, Releases and Managed.
+// Options configures a Store. All fields are required except OwnAddresses, HasGeoData, Releases and Managed.
 type Options struct {
 	// Dir is the state directory. The store must be its only writer.
 	Dir string

@@ -32,7 +32,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure the supervisor.
+// Options configures the supervisor.
 type Options struct {
 	Config config.Config
 	// ConfigPath is passed to the worker, which reads the same file.

@@ -98,7 +98,7 @@ func generate(ctx context.Context, dir string, perDay int) error {
 			if err := copyFile(filepath.Join(dir, date+suffix), path); err != nil {
 				return err
 			}
-			return redate(ctx, path, date, other, time.Duration(i)*24*time.Hour)
+			return shiftDay(ctx, path, date, other, time.Duration(i)*24*time.Hour)
 		})
 	}
 	return g.Wait()
@@ -118,8 +118,8 @@ func copyFile(from, to string) (err error) {
 	return errors.Join(err, out.Close())
 }
 
-// redate shifts the events in a file to another day. It drops the indexes, which the store rebuilds on open.
-func redate(ctx context.Context, path, from, to string, offset time.Duration) error {
+// shiftDay shifts the events in a file to another day. It drops the indexes, which the store rebuilds on open.
+func shiftDay(ctx context.Context, path, from, to string, offset time.Duration) error {
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=journal_mode(OFF)&_pragma=synchronous(OFF)")
 	if err != nil {
 		return err

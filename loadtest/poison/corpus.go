@@ -85,7 +85,7 @@ func seed(s *state.Store) error {
 	tx.PutKillSwitch(k)
 	change := fleet.SwitchChange{Number: 1, To: tx.Switches(fleet.DefaultGroup)}
 	r := fleet.NodeRollout{ID: badSwitchRollout, Group: fleet.DefaultGroup, To: change.Release(), Switches: change, Meta: meta}
-	r.State = fleet.NodeRolloutCancelled
+	r.State = fleet.NodeRolloutCanceled
 	tx.PutNodeRollout(r)
 	tx.Commit()
 	return nil

@@ -55,12 +55,12 @@ type result struct {
 // send results. That goroutine is also the only writer of the hosts' observed state.
 type run struct {
 	*Loop
-	inspect *inspector
-	feed    *state.HostFeed
-	agenda  *agenda
-	queues  *queues
-	jobs    sync.WaitGroup
-	results chan result
+	inspect       *inspector
+	feed          *state.HostFeed
+	checkSchedule *checkSchedule
+	queues        *queues
+	jobs          sync.WaitGroup
+	results       chan result
 	// unapplied holds the job results that have not been committed yet.
 	unapplied map[fleet.HostName][]result
 	// challenged is the set of hosts with a published challenge response.
@@ -69,7 +69,7 @@ type run struct {
 
 func newRun(l *Loop) *run {
 	return &run{
-		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), agenda: newAgenda(), queues: newQueues(l.o.Workers, l.o.Lookups),
+		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), checkSchedule: newCheckSchedule(), queues: newQueues(l.o.Workers, l.o.Lookups),
 		results: make(chan result, l.o.Workers+l.o.Lookups), unapplied: map[fleet.HostName][]result{},
 	}
 }
@@ -112,7 +112,7 @@ func (r *run) sleep(ctx context.Context, wake time.Time, edges, all memdb.WatchS
 	case <-watched.WatchCh(watching):
 	case <-r.feed.Changed():
 	case p := <-r.checks:
-		r.agenda.requestCheck(p)
+		r.checkSchedule.requestCheck(p)
 	case res := <-r.results:
 		err = r.handleResult(res)
 	}
@@ -122,7 +122,7 @@ func (r *run) sleep(ctx context.Context, wake time.Time, edges, all memdb.WatchS
 			err = r.handleResult(res)
 			continue
 		case p := <-r.checks:
-			r.agenda.requestCheck(p)
+			r.checkSchedule.requestCheck(p)
 			continue
 		default:
 		}
@@ -147,19 +147,19 @@ func fired(ws memdb.WatchSet) bool {
 func (r *run) scheduleAll(v *state.View) {
 	now := r.o.Now()
 	for h := range v.Hosts() {
-		if e := r.agenda.entry(h.Name); e.index < 0 || e.wake.After(now) {
-			r.agenda.scheduleAt(h.Name, now)
+		if e := r.checkSchedule.entry(h.Name); e.index < 0 || e.wake.After(now) {
+			r.checkSchedule.scheduleAt(h.Name, now)
 		}
 	}
 	for _, c := range v.Claims() {
-		r.agenda.scheduleAt(c.Name, now)
+		r.checkSchedule.scheduleAt(c.Name, now)
 	}
 }
 
 // markWaiting marks the hosts that wait for acknowledgments from nodes.
 func (r *run) markWaiting() {
-	for _, h := range slices.Sorted(maps.Keys(r.agenda.waiting)) {
-		r.agenda.mark(h)
+	for _, h := range slices.Sorted(maps.Keys(r.checkSchedule.waiting)) {
+		r.checkSchedule.mark(h)
 	}
 }
 
@@ -168,7 +168,7 @@ func (r *run) handleResult(res result) error {
 	if res.apply != nil {
 		r.unapplied[res.job.host] = append(r.unapplied[res.job.host], res)
 	}
-	r.agenda.mark(res.job.host)
+	r.checkSchedule.mark(res.job.host)
 	return res.err
 }
 
@@ -184,7 +184,7 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 		r.scheduleAll(v)
 	}
 	for _, h := range changed {
-		r.agenda.mark(h)
+		r.checkSchedule.mark(h)
 	}
 	r.challenged = map[fleet.HostName]bool{}
 	for _, c := range v.Challenges() {
@@ -192,7 +192,7 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 	}
 	commits, committing := errgroup.WithContext(ctx)
 	commits.SetLimit(maxConcurrentProposals)
-	for _, e := range r.agenda.next(now, hostsPerStep) {
+	for _, e := range r.checkSchedule.next(now, hostsPerStep) {
 		for _, c := range r.decide(v, e, now) {
 			commits.Go(func() error { return c(committing) })
 		}
@@ -201,17 +201,17 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 		return now, err
 	}
 	r.dispatch(ctx, v, cluster.Zone, now)
-	return r.agenda.nextWake(now, now.Add(maxIdle)), nil
+	return r.checkSchedule.nextWake(now, now.Add(maxIdle)), nil
 }
 
 // decide plans for the host and the waiting claims of one name. It queues jobs and returns the changes to commit.
-func (r *run) decide(v *state.View, e *agendaEntry, now time.Time) []commit {
+func (r *run) decide(v *state.View, e *scheduleEntry, now time.Time) []commit {
 	results, claims := r.unapplied[e.host], v.ClaimsNamed(e.host)
 	delete(r.unapplied, e.host)
-	delete(r.agenda.waiting, e.host)
+	delete(r.checkSchedule.waiting, e.host)
 	h, live := v.Host(e.host)
 	if live = live && !h.Deleting(); !live && len(claims) == 0 {
-		r.agenda.remove(e.host)
+		r.checkSchedule.remove(e.host)
 		return nil
 	}
 	var commits []commit
@@ -225,12 +225,12 @@ func (r *run) decide(v *state.View, e *agendaEntry, now time.Time) []commit {
 		wake, commits = firstWake(wake, at), append(commits, c)
 	}
 	e.checkDNS = false
-	r.agenda.scheduleAt(e.host, wake)
+	r.checkSchedule.scheduleAt(e.host, wake)
 	return slices.DeleteFunc(commits, func(c commit) bool { return c == nil })
 }
 
 // decideHost plans for one host. It returns the next wake time, if any, and the change to commit.
-func (r *run) decideHost(v *state.View, h fleet.Host, e *agendaEntry, results []result, now time.Time) (time.Time, commit) {
+func (r *run) decideHost(v *state.View, h fleet.Host, e *scheduleEntry, results []result, now time.Time) (time.Time, commit) {
 	stored := h.Observed
 	h, checked := applyResults(h, results)
 	if checked && isExpired(h, now) {
@@ -248,7 +248,7 @@ func (r *run) decideHost(v *state.View, h fleet.Host, e *agendaEntry, results []
 	}
 	p = withExpiry(p, h, now)
 	if f.Edges != nil && !f.Edges.Complete() {
-		r.agenda.waiting[h.Name] = true
+		r.checkSchedule.waiting[h.Name] = true
 	}
 	r.enqueue(h, p, e.checkDNS, now, f.Cert != nil)
 	if hoststate.Equal(stored, next) && !p.Order && !retryNow {
@@ -348,7 +348,7 @@ func (r *run) dispatch(ctx context.Context, v *state.View, zone fleet.HostName, 
 				work = func() result { return r.verify(ctx, cert, edges) }
 			default:
 				r.queues.done(j)
-				r.agenda.mark(h.Name)
+				r.checkSchedule.mark(h.Name)
 				continue
 			}
 		}

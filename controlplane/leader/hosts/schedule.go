@@ -37,18 +37,18 @@ func (s schedule) fallbackDelay() time.Duration {
 	return time.Duration(rand.Int64N(int64(s.scaled(minCABackoff/4)) + 1))
 }
 
-// agenda schedules hosts for reconciliation. A host is due when it has been marked as changed or its wake time has
+// checkSchedule schedules hosts for reconciliation. A host is due when it has been marked as changed or its wake time has
 // passed.
-type agenda struct {
-	entries map[fleet.HostName]*agendaEntry
+type checkSchedule struct {
+	entries map[fleet.HostName]*scheduleEntry
 	due     dueHeap
-	marked  []*agendaEntry
+	marked  []*scheduleEntry
 	// waiting is the set of hosts that wait for nodes to acknowledge a certificate.
 	waiting map[fleet.HostName]bool
 }
 
-// agendaEntry is the scheduling state of a host.
-type agendaEntry struct {
+// scheduleEntry is the scheduling state of a host.
+type scheduleEntry struct {
 	host fleet.HostName
 	wake time.Time
 	// index is the position in the heap, or -1.
@@ -58,21 +58,21 @@ type agendaEntry struct {
 	marked, checkDNS, retryOrder bool
 }
 
-func newAgenda() *agenda {
-	return &agenda{entries: map[fleet.HostName]*agendaEntry{}, waiting: map[fleet.HostName]bool{}}
+func newCheckSchedule() *checkSchedule {
+	return &checkSchedule{entries: map[fleet.HostName]*scheduleEntry{}, waiting: map[fleet.HostName]bool{}}
 }
 
-func (b *agenda) entry(h fleet.HostName) *agendaEntry {
+func (b *checkSchedule) entry(h fleet.HostName) *scheduleEntry {
 	e := b.entries[h]
 	if e == nil {
-		e = &agendaEntry{host: h, index: -1}
+		e = &scheduleEntry{host: h, index: -1}
 		b.entries[h] = e
 	}
 	return e
 }
 
 // mark schedules a host for the next step, ahead of hosts that are due by time.
-func (b *agenda) mark(h fleet.HostName) {
+func (b *checkSchedule) mark(h fleet.HostName) {
 	if e := b.entry(h); !e.marked {
 		e.marked = true
 		b.marked = append(b.marked, e)
@@ -80,14 +80,14 @@ func (b *agenda) mark(h fleet.HostName) {
 }
 
 // requestCheck schedules an immediate check of a host.
-func (b *agenda) requestCheck(p checkRequest) {
+func (b *checkSchedule) requestCheck(p checkRequest) {
 	b.mark(p.host)
 	e := b.entry(p.host)
 	e.checkDNS, e.retryOrder = true, e.retryOrder || p.manual
 }
 
 // scheduleAt sets or replaces the wake time of a host.
-func (b *agenda) scheduleAt(h fleet.HostName, when time.Time) {
+func (b *checkSchedule) scheduleAt(h fleet.HostName, when time.Time) {
 	e := b.entry(h)
 	e.wake = when
 	if e.index >= 0 {
@@ -97,8 +97,8 @@ func (b *agenda) scheduleAt(h fleet.HostName, when time.Time) {
 	heap.Push(&b.due, e)
 }
 
-// remove deletes a host from the agenda.
-func (b *agenda) remove(h fleet.HostName) {
+// remove deletes a host from the schedule.
+func (b *checkSchedule) remove(h fleet.HostName) {
 	e := b.entries[h]
 	if e == nil {
 		return
@@ -112,8 +112,8 @@ func (b *agenda) remove(h fleet.HostName) {
 
 // next removes and returns up to limit due hosts. Marked hosts come first, in FIFO order, but a quarter of the limit is
 // reserved for the hosts that have been due longest.
-func (b *agenda) next(now time.Time, limit int) []*agendaEntry {
-	var out []*agendaEntry
+func (b *checkSchedule) next(now time.Time, limit int) []*scheduleEntry {
+	var out []*scheduleEntry
 	for len(b.marked) > 0 && (len(out) < limit*3/4 || !b.hasDue(now) && len(out) < limit) {
 		e := b.marked[0]
 		b.marked[0] = nil
@@ -124,7 +124,7 @@ func (b *agenda) next(now time.Time, limit int) []*agendaEntry {
 		}
 	}
 	for b.hasDue(now) && len(out) < limit {
-		e, _ := heap.Pop(&b.due).(*agendaEntry)
+		e, _ := heap.Pop(&b.due).(*scheduleEntry)
 		if !e.marked {
 			out = append(out, e)
 		}
@@ -132,10 +132,12 @@ func (b *agenda) next(now time.Time, limit int) []*agendaEntry {
 	return out
 }
 
-func (b *agenda) hasDue(now time.Time) bool { return len(b.due) > 0 && !b.due[0].wake.After(now) }
+func (b *checkSchedule) hasDue(now time.Time) bool {
+	return len(b.due) > 0 && !b.due[0].wake.After(now)
+}
 
 // nextWake returns the time at which the next host is due, but no later than latest.
-func (b *agenda) nextWake(now, latest time.Time) time.Time {
+func (b *checkSchedule) nextWake(now, latest time.Time) time.Time {
 	switch {
 	case len(b.marked) > 0:
 		return now
@@ -146,7 +148,7 @@ func (b *agenda) nextWake(now, latest time.Time) time.Time {
 }
 
 // dueHeap is a min-heap of entries by wake time.
-type dueHeap []*agendaEntry
+type dueHeap []*scheduleEntry
 
 // Len implements heap.Interface.
 func (d dueHeap) Len() int { return len(d) }
@@ -167,7 +169,7 @@ func (d dueHeap) Swap(i, j int) {
 
 // Push implements heap.Interface.
 func (d *dueHeap) Push(x any) {
-	if e, ok := x.(*agendaEntry); ok {
+	if e, ok := x.(*scheduleEntry); ok {
 		e.index = len(*d)
 		*d = append(*d, e)
 	}

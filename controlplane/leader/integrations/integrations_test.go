@@ -324,9 +324,9 @@ func TestLoop_DeliversEventsMissedInABurst(t *testing.T) {
 			<-release
 			return delivery.Outcome{OK: true}
 		})
-		news := make(chan fleet.Event, 10)
+		liveEvents := make(chan fleet.Event, 10)
 		stop := w.runLoop(integrations.New(integrations.Options{
-			State: w.state, Proposer: w, Events: &lossyEvents{Store: w.events, first: news}, Sealer: w.kek, Send: w.send,
+			State: w.state, Proposer: w, Events: &lossyEvents{Store: w.events, first: liveEvents}, Sealer: w.kek, Send: w.send,
 			Telemetry: observability.Discard(), Now: time.Now,
 		}))
 		defer stop()
@@ -335,10 +335,10 @@ func TestLoop_DeliversEventsMissedInABurst(t *testing.T) {
 			advance(time.Second)
 			var stored fleet.Event
 			ids = append(ids, w.store(1, func(e *fleet.Event) { stored = *e })...)
-			news <- stored
+			liveEvents <- stored
 		}
 		ids = append(ids, w.store(3)...)
-		close(news)
+		close(liveEvents)
 		advance(5 * time.Second)
 		ids = append(ids, w.store(1)...)
 		advance(time.Second)

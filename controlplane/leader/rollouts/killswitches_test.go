@@ -171,7 +171,7 @@ func TestKillSwitch_RetriesAbortedRemoval(t *testing.T) {
 		c.kill(fleet.KillEngine)
 		time.Sleep(time.Hour + 3*time.Second)
 		abort := fleet.RolloutChange{RolloutProgress: c.switches().RolloutProgress}
-		abort.State = fleet.NodeRolloutCancelled
+		abort.State = fleet.NodeRolloutCanceled
 		c.must(command.NodeRolloutAdvance{ID: c.switches().ID, Change: abort})
 		time.Sleep(50 * time.Minute)
 		c.wantRules(2, 3)

@@ -19,8 +19,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// awkwardNames are valid file names that a proxy might re-encode, reject or take for an attack.
-var awkwardNames = []string{
+// specialNames are valid file names that a proxy might re-encode, reject or take for an attack.
+var specialNames = []string{
 	"growth-5%10y.pdf", "100%.txt", "%2e%2e", "a%2fb", "with space.txt", "plus+and&equals=.txt", "hash#query?.txt",
 	"semi;colon", "tab\there", `back\slash`, `quote'"<x>|`, "日本語/résumé.txt", "..hidden", ".gitignore", "db.sql", "a/b/c/package.json",
 }
@@ -29,7 +29,7 @@ var awkwardNames = []string{
 func roundTrip(t *testing.T, sh shell, rclone, remote string) {
 	t.Helper()
 	files := map[string][]byte{"large.bin": noise(6 << 20)}
-	for _, name := range awkwardNames {
+	for _, name := range specialNames {
 		files[name] = []byte("content of " + name)
 	}
 	for name, content := range files {

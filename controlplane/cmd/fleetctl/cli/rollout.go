@@ -166,7 +166,7 @@ func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in a
 		status = "is active"
 	}
 	// a rollback without an ID would select the last release rollout
-	if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled {
+	if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCanceled {
 		detail = "no more nodes are updated; to revert, run: fleetctl killswitch off, or on"
 	}
 	if detail != "" {
@@ -284,7 +284,7 @@ func (a *app) rolloutWait() *cobra.Command {
 	}
 	state := cmd.Flags().String("for", string(fleet.NodeRolloutSucceeded), "state to wait for")
 	timeout := cmd.Flags().Duration("timeout", time.Hour, "maximum time to wait")
-	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCancelled))
+	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCanceled))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {

@@ -55,7 +55,7 @@ func rolloutRoutes(succeeds bool) string {
 {"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"state":"draft"}
 > POST /v1/rollouts/ro-1/actions
 < 200
-{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"state":"cancelled"}` + show(0, "active", "probation")
+{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"state":"canceled"}` + show(0, "active", "probation")
 	if succeeds {
 		return routes + show(5, "succeeded", "committed") + "\n"
 	}

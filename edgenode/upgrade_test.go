@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 func TestUpgrade_NoFailedRequests(t *testing.T) {
@@ -43,22 +44,20 @@ func TestUpgrade_NoFailedRequests(t *testing.T) {
 	s.plane.mu.Unlock()
 
 	stopLoad := s.startLoad()
-	deadline := time.Now().Add(2 * time.Minute)
-	for {
-		exe, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.process.Process.Pid)) // the PID survives re-exec
+	var exe string
+	var r fleet.Report
+	committed := testenv.Poller{Timeout: 2 * time.Minute, Interval: 20 * time.Millisecond}.Poll(func() bool {
+		exe, _ = os.Readlink(fmt.Sprintf("/proc/%d/exe", s.process.Process.Pid)) // the PID survives re-exec
 		s.plane.mu.Lock()
-		r := s.plane.reported
+		r = s.plane.reported
 		s.plane.mu.Unlock()
-		if r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(exe, "/releases/1.1.0/edgesupervisor") && strings.Count(s.logs(), "node identity") == 2 {
-			if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 || r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
-				t.Errorf("supervisor report %+v, worker metrics %+v", r.Supervisor, r.HealthMetrics)
-			}
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("release was not committed: %+v, supervisor binary %s", r.Supervisor, exe)
-		}
-		<-time.After(20 * time.Millisecond)
+		return r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(exe, "/releases/1.1.0/edgesupervisor") && strings.Count(s.logs(), "node identity") == 2
+	})
+	if !committed {
+		t.Fatalf("release was not committed: %+v, supervisor binary %s", r.Supervisor, exe)
+	}
+	if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 || r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
+		t.Errorf("supervisor report %+v, worker metrics %+v", r.Supervisor, r.HealthMetrics)
 	}
 	s.swap() // the new supervisor must control the worker and sockets
 	stopLoad()

@@ -258,7 +258,7 @@ func (s *secrets) addWebhook() {
 		ID: "siem", URL: s.receiver.URL + "/" + address, Headers: map[string]string{"Authorization": "Bearer " + header},
 		Spec: &fleet.IntegrationSpec{CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.receiver.Certificate().Raw}))},
 	}
-	created, err := client.Post[apiv1.IntegrationCreated](ctx, s.tenant(s.t), tenantPath(s.Tenant, "integrations"), in)
+	created, err := s.tenant(s.t).CreateIntegration(ctx, s.Tenant, in)
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -204,7 +204,7 @@ func newProxiedCluster(t *testing.T, f *devFleet, host fleet.HostName, reapAfter
 	}
 	d.operator = connect(d.token())
 	in := apiv1.TenantCreate{ID: proxiedTenant, Name: "Apart", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	if _, err := client.Post[fleet.Tenant](t.Context(), d.operator, "/v1/tenants", in); err != nil {
+	if _, err := d.operator.CreateTenant(t.Context(), in); err != nil {
 		t.Fatal(err)
 	}
 	d.tenant = connect(d.must("token", "create", "--tenant", string(proxiedTenant)))
@@ -239,8 +239,8 @@ func (d *proxiedCluster) enroll(t *testing.T, e *runningEdge) {
 func (d *proxiedCluster) awaitNodes(t *testing.T) {
 	t.Helper()
 	eventually(t, "every node is up", func() bool {
-		ns, err := client.All[fleet.Node](t.Context(), d.operator, "/v1/nodes", nil)
-		return err == nil && len(ns) == len(d.edges) && !slices.ContainsFunc(ns, func(n fleet.Node) bool { return !n.Observed.Serving })
+		ns, err := d.operator.ListNodes(t.Context(), client.NodeFilter{})
+		return err == nil && len(ns) == len(d.edges) && !slices.ContainsFunc(ns, func(n apiv1.NodeView) bool { return !n.Observed.Serving })
 	})
 }
 
@@ -254,21 +254,20 @@ func (f *devFleet) acmeDirectory(t *testing.T) string {
 	return "https://" + netip.AddrPortFrom(origin.Addr().Next(), 14000).String() + "/dir"
 }
 
-// claim adds a host for the tenant and returns its API path.
-func (d *proxiedCluster) claim(t *testing.T, f *devFleet, name fleet.HostName) (path string) {
+// claim adds a host for the tenant.
+func (d *proxiedCluster) claim(t *testing.T, f *devFleet, name fleet.HostName) {
 	t.Helper()
 	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: f.Origin}}, Mode: fleet.ModeBlock}
-	if _, err := client.Post[apiv1.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts"), in); err != nil {
+	if _, err := d.tenant.CreateHost(t.Context(), proxiedTenant, in); err != nil {
 		t.Fatal(err)
 	}
-	return tenantPath(proxiedTenant, "hosts/"+string(name))
 }
 
 // pointDNS creates A records for both nodes, as for an apex domain, and the ownership proof. The certificate is then
 // issued by HTTP-01.
 func (d *proxiedCluster) pointDNS(t *testing.T, f *devFleet, name fleet.HostName) {
 	t.Helper()
-	h, err := client.Get[apiv1.HostView](t.Context(), d.tenant, tenantPath(proxiedTenant, "hosts/"+string(name)), nil)
+	h, err := d.tenant.GetHost(t.Context(), proxiedTenant, name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,22 +278,22 @@ func (d *proxiedCluster) pointDNS(t *testing.T, f *devFleet, name fleet.HostName
 // protect adds a host and waits until it is active.
 func (d *proxiedCluster) protect(t *testing.T, f *devFleet, name fleet.HostName) fleet.HostObserved {
 	t.Helper()
-	path := d.claim(t, f, name)
+	d.claim(t, f, name)
 	d.pointDNS(t, f, name)
-	return d.awaitActive(t, path)
+	return d.awaitActive(t, name)
 }
 
-// awaitActive waits until the host at path is active.
-func (d *proxiedCluster) awaitActive(t *testing.T, path string) fleet.HostObserved {
+// awaitActive waits until the host is active.
+func (d *proxiedCluster) awaitActive(t *testing.T, name fleet.HostName) fleet.HostObserved {
 	t.Helper()
 	var last apiv1.HostView
 	defer func() {
 		if t.Failed() {
-			t.Logf("%s: %+v", path, last.Observed)
+			t.Logf("%s: %+v", name, last.Observed)
 		}
 	}()
-	eventually(t, path+" is active", func() bool {
-		h, err := client.Get[apiv1.HostView](t.Context(), d.tenant, path, nil)
+	eventually(t, string(name)+" is active", func() bool {
+		h, err := d.tenant.GetHost(t.Context(), proxiedTenant, name)
 		last = h
 		return err == nil && isActive(h.Observed)
 	})
@@ -306,7 +305,7 @@ func (d *proxiedCluster) addRule(t *testing.T) (path string) {
 	t.Helper()
 	word := marker("forbidden")
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "convergence"}
-	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil); err != nil {
+	if _, err := d.tenant.CreateRule(t.Context(), proxiedTenant, apiv1.RuleCreate{Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
 	return "/?say=" + word
@@ -314,7 +313,7 @@ func (d *proxiedCluster) addRule(t *testing.T) (path string) {
 
 // rulesetStatus returns the deployment status of the tenant's rules.
 func (d *proxiedCluster) rulesetStatus(t *testing.T) (apiv1.RulesetStatus, error) {
-	return client.Get[apiv1.RulesetStatus](t.Context(), d.tenant, tenantPath(proxiedTenant, "ruleset/status"), nil)
+	return d.tenant.GetRulesetStatus(t.Context(), proxiedTenant, client.RulesetStatusOptions{})
 }
 
 // awaitLive waits until every node runs a ruleset newer than before.
@@ -420,7 +419,7 @@ func (d *proxiedCluster) checkStayUp(t *testing.T, during time.Duration) {
 	for time.Since(start) < during {
 		d.converge(t)
 	}
-	ns, err := client.All[fleet.Node](t.Context(), d.operator, "/v1/nodes", nil)
+	ns, err := d.operator.ListNodes(t.Context(), client.NodeFilter{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -205,7 +205,7 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	var listed apiv1.DataManifest
 	eventually(t, "the data manifest counts endpoint usage", func() bool {
 		var err error
-		listed, err = client.Get[apiv1.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
+		listed, err = d.tenant.GetDataManifest(t.Context(), proxiedTenant)
 		return err == nil && listed.Count(fleet.DataUsage).Count > 0
 	})
 	eventually(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, proxiedTenant, page); return ok })
@@ -238,7 +238,7 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 		for _, n := range now {
 			hits += n
 		}
-		m, err := client.Get[apiv1.DataManifest](t.Context(), d.tenant, tenantPath(proxiedTenant, "data-manifest"), nil)
+		m, err := d.tenant.GetDataManifest(t.Context(), proxiedTenant)
 		return err == nil && len(sent) > 0 && len(now) == len(stored)+len(sent) && m.Count(fleet.DataEvents).Count == hits
 	})
 }
@@ -292,7 +292,7 @@ func (d *proxiedCluster) checkDeclared(t *testing.T, listed apiv1.DataManifest, 
 func (d *proxiedCluster) triggerCounters(t *testing.T, w *interceptor) {
 	t.Helper()
 	spec := fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 100_000}, Comment: "manifest"}
-	if err := d.tenant.Do(t.Context(), http.MethodPost, tenantPath(proxiedTenant, "rules"), nil, apiv1.RuleCreate{Spec: spec}, nil); err != nil {
+	if _, err := d.tenant.CreateRule(t.Context(), proxiedTenant, apiv1.RuleCreate{Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "a node publishes rate limit counters", func() bool {
@@ -307,7 +307,7 @@ func (d *proxiedCluster) triggerCounters(t *testing.T, w *interceptor) {
 // storedEvents returns the number of hits of each of the tenant's events.
 func (d *proxiedCluster) storedEvents(t *testing.T) map[fleet.EventID]uint64 {
 	t.Helper()
-	all, err := client.All[fleet.Event](t.Context(), d.tenant, tenantPath(proxiedTenant, "events"), map[string][]string{"limit": {"100"}})
+	all, err := d.tenant.ListEvents(t.Context(), proxiedTenant, client.EventFilter{})
 	if err != nil {
 		t.Fatal(err)
 	}

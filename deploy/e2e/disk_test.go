@@ -174,7 +174,7 @@ func TestFullDisk(t *testing.T) {
 	if check.code != fleet.ExitFailure || !strings.Contains(lineWith(check.stdout, "health of m1"), "no space left") || !strings.Contains(lineWith(check.stdout, "disk of m1"), "fail") {
 		t.Errorf("cluster check: exit code %d\n%s%s", check.code, check.stdout, check.stderr)
 	}
-	if _, err := client.Get[fleet.Tenant](t.Context(), m.client(), "/v1/tenants/red", map[string][]string{"consistency": {"stale"}}); err != nil {
+	if _, err := m.clientWith(client.ReadOptions{Stale: true}).GetTenant(t.Context(), "red"); err != nil {
 		t.Errorf("a stale read: %v", err)
 	}
 
@@ -187,7 +187,7 @@ func TestFullDisk(t *testing.T) {
 		t.Errorf("/readyz after the restart: %d %s", status, body)
 	}
 	stored := map[fleet.RuleID]bool{}
-	for _, r := range list[fleet.Rule](m, m.client(), "/v1/tenants/red/rules") {
+	for _, r := range must(m.client().ListRules(t.Context(), "red", client.RuleFilter{}))(t) {
 		stored[r.ID] = true
 	}
 	for _, id := range o.present {
@@ -243,7 +243,7 @@ func (m *member) replaceRules(ctx context.Context, writer int) (present, deleted
 	}
 	for i := 0; ; i++ {
 		id := fleet.RuleID(fmt.Sprintf("r-%d-%d", writer, i))
-		if _, err := client.Post[fleet.Rule](ctx, c, "/v1/tenants/red/rules", apiv1.RuleCreate{ID: id, Spec: spec}); err != nil {
+		if _, err := c.CreateRule(ctx, "red", apiv1.RuleCreate{ID: id, Spec: spec}); err != nil {
 			return present, deleted, err
 		}
 		before := present

@@ -99,7 +99,7 @@ func startDrillCluster(t *testing.T) []*service {
 		all = append(all, supervise(t, m))
 	}
 	eventually(t, "three members are voters", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), first.client(), "/v1/cluster", nil)
+		s, err := first.client().GetCluster(t.Context(), client.ClusterOptions{})
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {

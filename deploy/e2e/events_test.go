@@ -60,7 +60,7 @@ func (d *loadedFleet) awaitEvents(pages []string) {
 	for _, m := range d.Members {
 		memberClient, missing := d.client(d.t, d.TenantToken, m.API), pages
 		ok := poller.Poll(func() bool {
-			all, err := client.All[fleet.Event](d.t.Context(), memberClient, tenantPath(d.Tenant, "events"), map[string][]string{"limit": {"100"}})
+			all, err := memberClient.ListEvents(d.t.Context(), d.Tenant, client.EventFilter{})
 			if err != nil {
 				return false
 			}
@@ -106,7 +106,7 @@ func TestEvents_SurviveMemberLoss(t *testing.T) {
 	var accounts []fleet.EventLedger
 	eventually(t, "no events are spooled", func() bool {
 		var err error
-		accounts, err = client.All[fleet.EventLedger](t.Context(), d.tenant(t), "/v1/events/ledger", map[string][]string{"tenant": {string(d.Tenant)}})
+		accounts, err = d.tenant(t).ListEventLedgers(t.Context(), client.LedgerFilter{Tenant: d.Tenant})
 		return err == nil && !slices.ContainsFunc(accounts, func(a fleet.EventLedger) bool { return a.Spooled > 0 })
 	})
 	stored := uint64(0)

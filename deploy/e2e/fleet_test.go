@@ -199,13 +199,10 @@ func loadPool(t *testing.T, file string) *x509.CertPool {
 	return p
 }
 
-// tenantPath returns an API path under a tenant.
-func tenantPath(t fleet.TenantID, rest string) string { return "/v1/tenants/" + string(t) + "/" + rest }
-
 // eventOf returns the event of an attack on page, if the member has it.
 func eventOf(t *testing.T, c *client.Client, tenant fleet.TenantID, page string) (fleet.Event, bool) {
 	t.Helper()
-	all, err := client.All[fleet.Event](t.Context(), c, tenantPath(tenant, "events"), map[string][]string{"limit": {"100"}})
+	all, err := c.ListEvents(t.Context(), tenant, client.EventFilter{})
 	if err != nil {
 		return fleet.Event{}, false
 	}

@@ -40,13 +40,9 @@ type hostScenario struct {
 	label string
 }
 
-func (a *hostScenario) hostPath(name fleet.HostName) string {
-	return tenantPath(proxiedTenant, "hosts/"+string(name))
-}
-
 func (a *hostScenario) show(t *testing.T, name fleet.HostName) (apiv1.HostView, error) {
 	t.Helper()
-	return client.Get[apiv1.HostView](t.Context(), a.tenant, a.hostPath(name), nil)
+	return a.tenant.GetHost(t.Context(), proxiedTenant, name)
 }
 
 // disconnect blocks both transports between the nodes and the control plane.
@@ -97,7 +93,7 @@ func (a *hostScenario) leaf(t *testing.T, e *runningEdge, name fleet.HostName) *
 func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), meanwhile func()) {
 	t.Helper()
 	var taken, changed bytes.Buffer
-	if err := a.operator.Download(t.Context(), "/v1/cluster/snapshot", &taken); err != nil {
+	if err := a.operator.SaveSnapshot(t.Context(), &taken); err != nil {
 		t.Fatal(err)
 	}
 	kek, err := keyring.LoadKEK(a.kek)
@@ -129,7 +125,7 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 	write(t, a.path("operator.token"), token)
 	a.launch()
 	eventually(t, "the control plane has recovered", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), a.operator, "/v1/cluster", nil)
+		s, err := a.operator.GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && s.Leader == "m1"
 	})
 }
@@ -149,12 +145,12 @@ func TestHosts_RestoreAndStolenNode(t *testing.T) {
 }
 
 func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
-	if _, err := client.Post[fleet.Tenant](t.Context(), a.operator, "/v1/tenants", apiv1.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
+	if _, err := a.operator.CreateTenant(t.Context(), apiv1.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
 		t.Fatal(err)
 	}
 	claim := func() (apiv1.HostView, error) {
 		in := apiv1.HostCreate{Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
-		return client.Post[apiv1.HostView](t.Context(), a.operator, tenantPath("rival", "hosts"), in)
+		return a.operator.CreateHost(t.Context(), "rival", in)
 	}
 	before, err := a.show(t, a.deleted)
 	if err != nil {
@@ -166,7 +162,7 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	}
 	a.disconnect()
 	a.fleet.setDNS(t, string(a.deleted), "A")
-	if err := a.tenant.Do(t.Context(), http.MethodDelete, a.hostPath(a.deleted), nil, nil, nil, client.IfMatchAny()); err != nil {
+	if err := a.tenant.DeleteHost(t.Context(), proxiedTenant, a.deleted, client.DeleteHostOptions{}, client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
 	checkReserved := func(when string) {
@@ -208,7 +204,7 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	if got := a.addresses(t); len(got) > 0 {
 		t.Errorf("label of the deleted host resolves to %v", got)
 	}
-	if err := a.operator.Do(t.Context(), http.MethodDelete, tenantPath("rival", "hosts/"+string(a.deleted)), nil, nil, nil, client.IfMatchAny()); err != nil {
+	if err := a.operator.DeleteHost(t.Context(), "rival", a.deleted, client.DeleteHostOptions{}, client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -288,7 +284,7 @@ func (a *hostScenario) testFirstClient(t *testing.T) {
 		_ = conn.Close()
 		t.Fatal("host already has a certificate")
 	}
-	a.awaitActive(t, a.hostPath(a.late))
+	a.awaitActive(t, a.late)
 	for _, e := range a.edges {
 		a.leaf(t, e, a.late)
 	}

@@ -16,7 +16,7 @@ import (
 func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) apiv1.HostView {
 	t.Helper()
 	in := apiv1.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
-	h, err := client.Post[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts"), in)
+	h, err := f.tenant(t).CreateHost(t.Context(), f.Tenant, in)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) api
 // awaitHost waits until the host's observed state satisfies ok.
 func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok func(fleet.HostObserved) bool) fleet.HostObserved {
 	t.Helper()
-	c, path := f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name))
+	c := f.tenant(t)
 	var last apiv1.HostView
 	defer func() {
 		if t.Failed() {
@@ -34,7 +34,7 @@ func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok
 		}
 	}()
 	eventually(t, fmt.Sprintf("%s is %s", name, state), func() bool {
-		h, err := client.Get[apiv1.HostView](t.Context(), c, path, nil)
+		h, err := c.GetHost(t.Context(), f.Tenant, name)
 		if err == nil {
 			last = h
 		}
@@ -101,14 +101,7 @@ func TestHTTP01(t *testing.T) {
 // commit. Every order must use HTTP-01 and succeed.
 func (f *devFleet) checkAudit(t *testing.T, name fleet.HostName) {
 	t.Helper()
-	var entries []fleet.AuditEntry
-	for next := "0"; next != ""; {
-		p, err := client.Get[apiv1.Page[fleet.AuditEntry]](t.Context(), f.operator(t), "/v1/audit", map[string][]string{"cursor": {next}, "limit": {"100"}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		entries, next = append(entries, p.Items...), p.Next
-	}
+	entries := must(f.operator(t).ListAuditEntries(t.Context(), client.AuditFilter{}))(t)
 	if err := fleet.VerifyAudit(entries); err != nil {
 		t.Error(err)
 	}
@@ -189,7 +182,7 @@ func TestHost_WrongDNSRecords(t *testing.T) {
 	f.setDNS(t, traffic.Name, "A")
 	f.setDNS(t, traffic.Name, traffic.Type, traffic.Value)
 	f.setDNS(t, cert.Name, cert.Type, cert.Value)
-	if _, err := client.Post[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+string(name)+"/check"), nil); err != nil {
+	if _, err := f.tenant(t).CheckHost(t.Context(), f.Tenant, name); err != nil {
 		t.Error(err)
 	}
 	if o = f.awaitHost(t, name, "active", isActive); o.Challenge != fleet.ChallengeDNS01 || o.Ownership.Action+o.Routing.Action != "" {

@@ -123,7 +123,7 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 	first := newEdge(t, "n1", c.member)
 	first.start(token)
 	eventually(t, "n1 is up", func() bool {
-		n, err := client.Get[fleet.Node](t.Context(), c.client(), "/v1/nodes/n1", nil)
+		n, err := c.client().GetNode(t.Context(), "n1")
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
 	before := c.specState()
@@ -168,7 +168,7 @@ func (c cluster) enroll(token string, id fleet.NodeID, sent time.Time) (*node, e
 	first, err := client.New(client.Options{Addrs: []string{c.at(8440)}, TLS: mtls.PinnedTLS(pin(token))})
 	c.noError(err)
 	n := &node{}
-	n.EnrollResponse, err = client.Post[fleet.EnrollResponse](c.t.Context(), first, "/v1/edge/enroll", fleet.EnrollRequest{
+	n.EnrollResponse, err = first.Internal().EnrollNode(c.t.Context(), fleet.EnrollRequest{
 		Token: token, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, id[len(id)-1]})}, Sent: sent,
 	})
 	if err != nil {
@@ -225,7 +225,7 @@ func TestClockSkew(t *testing.T) {
 		report := fleet.Report{Node: "n2", Boot: "b1", Software: "test", Serving: true, Manifests: []fleet.ManifestReport{}}
 		check := func(sent time.Time) string {
 			report.Sent = sent
-			_, err := client.Post[fleet.ManifestSet](t.Context(), n.client, "/v1/edge/poll", report)
+			_, err := n.client.Internal().Poll(t.Context(), report)
 			c.noError(err)
 			return c.fleetctl("cluster", "check").stdout
 		}

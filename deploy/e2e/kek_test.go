@@ -12,7 +12,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -21,7 +20,7 @@ const chapterRotate = "Rotate keys and tokens"
 
 // kekStatus returns the cluster's KEK status, or the zero value if the API is unavailable.
 func (m *member) kekStatus() apiv1.KEKStatus {
-	s, err := client.Get[apiv1.KEKStatus](m.t.Context(), m.client(), "/v1/cluster/kek", nil)
+	s, err := m.client().GetKEKStatus(m.t.Context())
 	if err != nil {
 		return apiv1.KEKStatus{}
 	}

@@ -36,7 +36,7 @@ var allowedSecrets = []keyscan.Allowed{
 // startCapture starts capturing the NATS traffic and telemetry of a fleet that exports to c.
 func (d *loadedFleet) startCapture(c *collector) *secrets {
 	d.t.Helper()
-	cluster, err := client.Get[apiv1.ClusterStatus](d.t.Context(), d.operator(d.t), "/v1/cluster", nil)
+	cluster, err := d.operator(d.t).GetCluster(d.t.Context(), client.ClusterOptions{})
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func (s *secrets) awaitCaptures() {
 	s.t.Helper()
 	// Small bundles are inlined with their manifests. This one is too large for that, so nodes must fetch a blob.
 	large := fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("blocked ", 8<<10)}}
-	if _, err := client.Post[fleet.Rule](s.t.Context(), s.operator(s.t), tenantPath(s.Tenant, "rules"), apiv1.RuleCreate{Spec: large}); err != nil {
+	if _, err := s.operator(s.t).CreateRule(s.t.Context(), s.Tenant, apiv1.RuleCreate{Spec: large}); err != nil {
 		s.t.Fatal(err)
 	}
 	var kinds map[string]int

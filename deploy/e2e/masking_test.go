@@ -35,7 +35,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		{Kind: fleet.RuleRegex, Pattern: `(?s).*` + masktest.Marker + `.*`, AttackType: fleet.AttackCustom},
 		{Kind: fleet.RuleRegex, Pattern: `(?s)^/shop.*`, Point: fleet.Point{{"uri"}}, AttackType: fleet.AttackCustom},
 	} {
-		if _, err := client.Post[fleet.Rule](t.Context(), s.tenant(t), tenantPath(s.Tenant, "rules"), apiv1.RuleCreate{Spec: spec}); err != nil {
+		if _, err := s.tenant(t).CreateRule(t.Context(), s.Tenant, apiv1.RuleCreate{Spec: spec}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -65,7 +65,7 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 
 	var stored []fleet.Event
 	eventually(t, "every request has a stored event", func() bool {
-		stored, _ = client.All[fleet.Event](t.Context(), s.tenant(t), tenantPath(s.Tenant, "events"), map[string][]string{"limit": {"100"}})
+		stored, _ = s.tenant(t).ListEvents(t.Context(), s.Tenant, client.EventFilter{})
 		// Events from before this test's requests can predate the integration.
 		stored = slices.DeleteFunc(stored, func(e fleet.Event) bool { return !strings.HasPrefix(e.ClientIP, clients) })
 		for _, e := range stored {

@@ -16,7 +16,6 @@ import (
 
 	"github.com/goccy/go-yaml"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -166,7 +165,7 @@ func (m *member) start() {
 		if !m.running() {
 			m.t.Fatalf("member %s exited: %s", m.id, m.log)
 		}
-		s, err := client.Get[apiv1.ClusterStatus](m.t.Context(), m.client(), "/v1/cluster", nil)
+		s, err := m.client().GetCluster(m.t.Context(), client.ClusterOptions{})
 		return err == nil && string(s.Leader) == m.id
 	})
 }
@@ -214,7 +213,12 @@ func (m *member) token() string {
 // client returns an API client for the operator.
 func (m *member) client() *client.Client {
 	m.t.Helper()
-	c, err := client.New(client.Options{Addrs: []string{m.at(8440)}, CACert: read(m.t, m.path("api-ca.crt")), Token: m.token(), Timeout: 20 * time.Second})
+	return m.clientWith(client.ReadOptions{})
+}
+
+func (m *member) clientWith(reads client.ReadOptions) *client.Client {
+	m.t.Helper()
+	c, err := client.New(client.Options{Addrs: []string{m.at(8440)}, CACert: read(m.t, m.path("api-ca.crt")), Token: m.token(), Timeout: 20 * time.Second, Reads: reads})
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -251,25 +255,25 @@ func (m *member) must(args ...string) string {
 // specState returns a dump of all operator-controlled state, as listed by the API.
 func (m *member) specState() string {
 	m.t.Helper()
-	c := m.client()
+	ctx, c := m.t.Context(), m.client()
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	for _, t := range list[fleet.Tenant](m, c, "/v1/tenants") {
+	for _, t := range must(c.ListTenants(ctx))(m.t) {
 		add("tenant %s %+v", t.ID, t.Spec)
-		for _, h := range list[fleet.Host](m, c, "/v1/tenants/"+string(t.ID)+"/hosts") {
+		for _, h := range must(c.ListHosts(ctx, t.ID))(m.t) {
 			add("host %s %s %+v %+v", h.Name, h.Tenant, h.Spec, h.Desired)
 		}
-		for _, r := range list[fleet.Rule](m, c, "/v1/tenants/"+string(t.ID)+"/rules") {
+		for _, r := range must(c.ListRules(ctx, t.ID, client.RuleFilter{}))(m.t) {
 			add("rule %s %+v", r.ID, r.Spec)
 		}
 	}
-	for _, t := range list[fleet.Token](m, c, "/v1/tokens") {
+	for _, t := range must(c.ListTokens(m.t.Context(), client.OperatorScope, client.IdleFilter{}))(m.t) {
 		add("token %s", t.ID)
 	}
-	for _, n := range list[fleet.Node](m, c, "/v1/nodes") {
+	for _, n := range must(c.ListNodes(ctx, client.NodeFilter{}))(m.t) {
 		add("node %s %+v %+v", n.ID, n.Spec, n.Identity)
 	}
-	s, err := client.Get[apiv1.ClusterStatus](m.t.Context(), c, "/v1/cluster", nil)
+	s, err := c.GetCluster(m.t.Context(), client.ClusterOptions{})
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -279,13 +283,15 @@ func (m *member) specState() string {
 	return strings.Join(out, "\n")
 }
 
-func list[T any](m *member, c *client.Client, path string) []T {
-	m.t.Helper()
-	items, err := client.All[T](m.t.Context(), c, path, nil)
-	if err != nil {
-		m.t.Fatal(err)
+// must wraps the results of a call. The returned function yields the value, or fails the test on an error.
+func must[T any](v T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
 	}
-	return items
 }
 
 // checkUnchanged fails the test if run changes any operator-controlled state.

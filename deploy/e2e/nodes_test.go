@@ -45,11 +45,11 @@ func (e *edge) start(token string) (log *buffer, stop func()) {
 // n1 returns node n1, or the zero value if it does not exist.
 func (m *member) n1() fleet.Node {
 	m.t.Helper()
-	n, err := client.Get[fleet.Node](m.t.Context(), m.client(), "/v1/nodes/n1", nil)
+	n, err := m.client().GetNode(m.t.Context(), "n1")
 	if err != nil && !errors.Is(err, fleet.ErrNotFound) {
 		m.t.Fatal(err)
 	}
-	return n
+	return n.Node
 }
 
 // nodeCA extracts the cluster's node CA from a snapshot, using the key-encryption key.
@@ -156,7 +156,7 @@ func poll(t *testing.T, id *identity.Identity, address string) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = client.Post[fleet.ManifestSet](t.Context(), cl, "/v1/edge/poll", fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
+	_, err = cl.Internal().Poll(t.Context(), fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	return err
 }
 

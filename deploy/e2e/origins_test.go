@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -181,7 +180,7 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	for _, o := range origins {
 		f.must(t, "origin", "add", host, o.url(), "--server-name", originName, "--ca", ca)
 	}
-	h, err := client.Get[apiv1.HostView](t.Context(), f.tenant(t), tenantPath(f.Tenant, "hosts/"+host), nil)
+	h, err := f.tenant(t).GetHost(t.Context(), f.Tenant, fleet.HostName(host))
 	if err != nil {
 		t.Fatal(err)
 	}

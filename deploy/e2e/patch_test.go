@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 	"github.com/edgefleet/edgefleet/edgenode/patch/patchtest"
@@ -137,11 +136,11 @@ func (p patchCluster) awaitRollout(state fleet.NodeRolloutState) fleet.NodeRollo
 		if down > 1 {
 			p.t.Errorf("%d nodes are down at the same time", down)
 		}
-		all, err := client.Get[apiv1.Page[fleet.NodeRollout]](p.t.Context(), p.client(), "/v1/rollouts", nil)
-		if err != nil || len(all.Items) == 0 {
+		all, err := p.client().ListRollouts(p.t.Context(), client.Limit(1))
+		if err != nil || len(all) == 0 {
 			return false
 		}
-		r = all.Items[0]
+		r = all[0]
 		if r.State != state && r.State.IsTerminal() {
 			for _, c := range p.machines {
 				p.t.Log(c.id, c.log)
@@ -190,7 +189,7 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 		p.machines = append(p.machines, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))
 	}
 	eventually(t, "the nodes report their operating system", func() bool {
-		all, err := client.All[fleet.Node](t.Context(), p.client(), "/v1/nodes", nil)
+		all, err := p.client().ListNodes(t.Context(), client.NodeFilter{})
 		ready := 0
 		for _, n := range all {
 			if n.Observed.Serving && n.Observed.Supervisor != nil && n.Observed.Supervisor.System.OS == "debian 12" {

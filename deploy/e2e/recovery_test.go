@@ -143,13 +143,13 @@ func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the data loss"}
 	tenant := d.tenant(d.t)
 	eventually(d.t, "a rule is added", func() bool {
-		_, err := client.Post[fleet.Rule](d.t.Context(), tenant, tenantPath(d.Tenant, "rules"), apiv1.RuleCreate{Spec: spec})
+		_, err := tenant.CreateRule(d.t.Context(), d.Tenant, apiv1.RuleCreate{Spec: spec})
 		return err == nil
 	})
 	var last apiv1.RulesetStatus
 	eventually(d.t, "the rule is live on every node", func() bool {
 		var err error
-		last, err = client.Get[apiv1.RulesetStatus](d.t.Context(), tenant, tenantPath(d.Tenant, "ruleset/status"), nil)
+		last, err = tenant.GetRulesetStatus(d.t.Context(), d.Tenant, client.RulesetStatusOptions{})
 		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) && last.Live == last.Nodes && len(last.Waiting) == 0
 	})
 	for _, v := range d.clients {
@@ -245,7 +245,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	// A restore into the running cluster discards later changes.
 	d.ctl("cluster", "snapshot", "restore", file, "--recovery-key", d.recovery, "--yes")
 	eventually(t, "the rules match the snapshot", func() bool {
-		rules, err := client.All[fleet.Rule](t.Context(), d.tenant(t), tenantPath(d.Tenant, "rules"), nil)
+		rules, err := d.tenant(t).ListRules(t.Context(), d.Tenant, client.RuleFilter{})
 		for _, r := range rules {
 			if r.Spec.Comment == "after the data loss" {
 				return false

@@ -52,11 +52,11 @@ func (d *loadedFleet) awaitRollout(condition string, ok func(fleet.NodeRollout) 
 	}()
 	op := d.operator(d.t)
 	eventually(d.t, "the rollout "+condition, func() bool {
-		all, err := client.Get[apiv1.Page[fleet.NodeRollout]](d.t.Context(), op, "/v1/rollouts", nil)
-		if err != nil || len(all.Items) == 0 {
+		all, err := op.ListRollouts(d.t.Context(), client.Limit(1))
+		if err != nil || len(all) == 0 {
 			return false
 		}
-		last, err = client.Get[apiv1.Rollout](d.t.Context(), op, "/v1/rollouts/"+string(all.Items[0].ID), nil)
+		last, err = op.GetRollout(d.t.Context(), string(all[0].ID))
 		return err == nil && ok(last.NodeRollout)
 	})
 }
@@ -91,7 +91,7 @@ func (d *loadedFleet) checkHeld() {
 // checkRelease verifies that every node reports the given release.
 func (d *loadedFleet) checkRelease(release string) {
 	d.t.Helper()
-	nodes, err := client.All[fleet.Node](d.t.Context(), d.operator(d.t), "/v1/nodes", nil)
+	nodes, err := d.operator(d.t).ListNodes(d.t.Context(), client.NodeFilter{})
 	if err != nil || len(nodes) != len(d.Edges) {
 		d.t.Fatalf("%d nodes: %v", len(nodes), err)
 	}
@@ -174,7 +174,7 @@ func (d *loadedFleet) testStuckRollback() {
 	d.rollout(fleet.ExitOK, "lost", "nodes")
 	d.do("start", canary)
 	eventually(d.t, "the node is back", func() bool {
-		n, err := client.Get[fleet.Node](d.t.Context(), d.operator(d.t), "/v1/nodes/"+canary, nil)
+		n, err := d.operator(d.t).GetNode(d.t.Context(), fleet.NodeID(canary))
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
 	d.rollout(fleet.ExitRolledBack, "rolled_back", "retry", "--wait", "--reason", "the host is up again")

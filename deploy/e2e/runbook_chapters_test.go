@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/discovery/consultest"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -66,7 +65,7 @@ func (l *runbookEnv) member(id string) *member {
 func (l *runbookEnv) awaitVoters(n int) {
 	l.t.Helper()
 	eventually(l.t, "the members are voters", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
+		s, err := l.m1.client().GetCluster(l.t.Context(), client.ClusterOptions{})
 		voters := 0
 		for _, m := range s.Members {
 			if m.Suffrage == "voter" {
@@ -80,7 +79,7 @@ func (l *runbookEnv) awaitVoters(n int) {
 func awaitLeader(t *testing.T, m *member) {
 	t.Helper()
 	eventually(t, m.id+" leads", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](t.Context(), m.client(), "/v1/cluster", nil)
+		s, err := m.client().GetCluster(t.Context(), client.ClusterOptions{})
 		return err == nil && string(s.Leader) == m.id
 	})
 }
@@ -135,7 +134,7 @@ func (l *runbookEnv) edgeNodes() {
 	r.mustRun("edgesupervisor run --config /etc/edgefleet/edge.yaml")
 	l.t.Cleanup(l.edge.stop)
 	eventually(l.t, "n1 is up", func() bool {
-		n, err := client.Get[fleet.Node](l.t.Context(), l.m1.client(), "/v1/nodes/n1", nil)
+		n, err := l.m1.client().GetNode(l.t.Context(), "n1")
 		return err == nil && n.Observed.State == fleet.NodeUp
 	})
 	c := cluster{member: l.m1}
@@ -147,7 +146,7 @@ func (l *runbookEnv) edgeNodes() {
 	r.mustRun("fleetctl node uncordon NODE", "NODE", "n1")
 	r.expectContains(r.tryRun("fleetctl node unlock NODE --reason 'the clone in rack 7 is wiped'", "NODE", "n1").stderr, "not locked")
 	r.mustRun("fleetctl node revoke NODE --yes", "NODE", "n2")
-	if _, err := client.Post[fleet.ManifestSet](l.t.Context(), lost.client, "/v1/edge/poll", fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
+	if _, err := lost.client.Internal().Poll(l.t.Context(), fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
 		l.t.Error("a revoked node can still poll")
 	}
 	_, err = c.enroll(l.m1.must("node", "join-token"), "n3", time.Now())
@@ -380,7 +379,7 @@ func (r *chapterRunner) savedToken() string {
 // tokenID returns the ID of a token by matching it against the API's token list.
 func tokenID(token string, m *member) string {
 	m.t.Helper()
-	for _, t := range list[fleet.Token](m, m.client(), "/v1/tokens") {
+	for _, t := range must(m.client().ListTokens(m.t.Context(), client.OperatorScope, client.IdleFilter{}))(m.t) {
 		if strings.Contains(token, strings.TrimPrefix(string(t.ID), "tok-")) {
 			return string(t.ID)
 		}

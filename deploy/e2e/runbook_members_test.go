@@ -4,7 +4,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
@@ -22,7 +21,7 @@ func (l *runbookEnv) members() {
 	r.mustRun("fleetctl cluster transfer-leader")
 	r.mustRun("fleetctl cluster transfer-leader --to m2")
 	eventually(l.t, "m2 leads", func() bool {
-		s, err := client.Get[apiv1.ClusterStatus](l.t.Context(), l.m1.client(), "/v1/cluster", nil)
+		s, err := l.m1.client().GetCluster(l.t.Context(), client.ClusterOptions{})
 		return err == nil && s.Leader == "m2"
 	})
 

@@ -25,7 +25,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/backup"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/deploy/e2e/keyscan"
@@ -314,7 +313,7 @@ func (s *secrets) provision() {
 	ctx, tenant := s.t.Context(), s.tenant(s.t)
 	s.uploadedHost = "own.shop.example"
 	const origin = "https://127.0.0.9:9443"
-	h, err := client.Post[apiv1.HostView](ctx, tenant, tenantPath(s.Tenant, "hosts"), apiv1.HostCreate{Name: string(s.uploadedHost), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
+	h, err := tenant.CreateHost(ctx, s.Tenant, apiv1.HostCreate{Name: string(s.uploadedHost), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -322,18 +321,17 @@ func (s *secrets) provision() {
 	s.setDNS(s.t, traffic.Name, traffic.Type, traffic.Value)
 	chain, key := newCertPair(s.t, string(s.uploadedHost))
 	s.add(keyscan.PEM(classCertKey, "uploaded", []byte(key)))
-	path := tenantPath(s.Tenant, "hosts/"+string(s.uploadedHost))
-	if err := tenant.Do(ctx, http.MethodPost, path+"/certificate", nil, apiv1.CertificateUpload{Certificate: chain, Key: key}, nil); err != nil {
+	if _, err := tenant.UploadCertificate(ctx, s.Tenant, s.uploadedHost, apiv1.CertificateUpload{Certificate: chain, Key: key}); err != nil {
 		s.t.Fatal(err)
 	}
 	chain, key = newCertPair(s.t, "edge.shop.example")
 	s.add(keyscan.PEM(classOriginKey, "given", []byte(key)))
-	if err := tenant.Do(ctx, http.MethodPost, path+"/origins/certificate", nil, apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}, nil); err != nil {
+	if _, err := tenant.SetOriginCertificate(ctx, s.Tenant, s.uploadedHost, apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}); err != nil {
 		s.t.Fatal(err)
 	}
 	s.addWebhook()
 	for _, kind := range []fleet.JoinKind{fleet.JoinMember, fleet.JoinNode} {
-		token, err := client.Post[apiv1.JoinTokenCreated](ctx, s.operator(s.t), "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: kind})
+		token, err := s.operator(s.t).CreateJoinToken(ctx, apiv1.JoinTokenCreate{Kind: kind})
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -373,7 +371,7 @@ func (s *secrets) rekey() {
 	s.t.Helper()
 	s.ctl("group", "rekey", string(fleet.DefaultGroup), "--yes", "--reason", "a node may have been copied")
 	eventually(s.t, "every ordered certificate has a new key", func() bool {
-		c, err := client.Get[apiv1.CertificateView](s.t.Context(), s.tenant(s.t), tenantPath(s.Tenant, "hosts/"+string(s.Host)+"/certificate"), nil)
+		c, err := s.tenant(s.t).GetCertificate(s.t.Context(), s.Tenant, s.Host)
 		return err == nil && c.Generation > 1 && c.Verified
 	})
 }

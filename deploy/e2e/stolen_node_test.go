@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"bytes"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -138,14 +137,12 @@ func (a *hostScenario) checkCannotDecrypt(t *testing.T, disk string, old, fresh 
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := client.Post[fleet.ManifestSet](t.Context(), c, "/v1/edge/poll", fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
+	set, err := c.Internal().Poll(t.Context(), fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	if err != nil || set.Envelope == nil {
 		t.Fatalf("%+v, %v", set, err)
 	}
 	fetch := func(ctx context.Context, d fleet.Digest) ([]byte, error) {
-		var b bytes.Buffer
-		err := c.Download(ctx, "/v1/edge/blobs/"+string(d), &b)
-		return b.Bytes(), err
+		return c.Internal().GetBlob(ctx, d)
 	}
 	thief, err := identity.Open(filepath.Join(disk, "identity"))
 	if err != nil {

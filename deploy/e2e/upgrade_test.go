@@ -86,13 +86,9 @@ func (u *upgradeCluster) await(condition string, ok func() bool) {
 }
 
 // status returns one member's view of the cluster.
-func (u *upgradeCluster) status(m *member, query ...string) apiv1.ClusterStatus {
+func (u *upgradeCluster) status(m *member, o client.ClusterOptions) apiv1.ClusterStatus {
 	u.t.Helper()
-	path := "/v1/cluster"
-	if len(query) > 0 {
-		path += "?" + query[0]
-	}
-	s, err := client.Get[apiv1.ClusterStatus](u.t.Context(), u.client(m.at(8440)), path, nil)
+	s, err := u.client(m.at(8440)).GetCluster(u.t.Context(), o)
 	if err != nil {
 		return apiv1.ClusterStatus{} // still starting
 	}
@@ -103,7 +99,7 @@ func (u *upgradeCluster) status(m *member, query ...string) apiv1.ClusterStatus 
 func (u *upgradeCluster) voters() int {
 	n := 0
 	for i, m := range u.members {
-		s, seen := u.status(m), 0
+		s, seen := u.status(m, client.ClusterOptions{}), 0
 		for _, member := range s.Members {
 			if member.Suffrage == "voter" && s.Leader != "" {
 				seen++
@@ -128,7 +124,7 @@ func (u *upgradeCluster) upgrade(m *member) {
 			return false
 		}
 		for _, other := range u.members {
-			s := u.status(other)
+			s := u.status(other, client.ClusterOptions{})
 			if i := slices.IndexFunc(s.Members, func(x apiv1.MemberStatus) bool { return string(x.ID) == m.id }); i < 0 || s.Members[i].Format != 2 {
 				return false
 			}
@@ -149,7 +145,7 @@ func (u *upgradeCluster) startLoad() (stop func() []fleet.TenantID) {
 		done.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				id := fleet.TenantID(fmt.Sprintf("load-%d-%d", w, i))
-				if _, err := client.Post[fleet.Tenant](context.WithoutCancel(ctx), cl, "/v1/tenants", apiv1.TenantCreate{ID: id}); err == nil {
+				if _, err := cl.CreateTenant(context.WithoutCancel(ctx), apiv1.TenantCreate{ID: id}); err == nil {
 					mu.Lock()
 					acknowledged = append(acknowledged, id)
 					mu.Unlock()
@@ -183,8 +179,8 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 
 	u.upgrade(m2)
 	m1.must("cluster", "transfer-leader", "--to", "m2")
-	u.await("the upgraded member is the leader", func() bool { return u.status(m1).Leader == "m2" })
-	if s := u.status(m2); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
+	u.await("the upgraded member is the leader", func() bool { return u.status(m1, client.ClusterOptions{}).Leader == "m2" })
+	if s := u.status(m2, client.ClusterOptions{}); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
 		t.Errorf("during the upgrade: format %d, older members %v", s.Format, s.OlderMembers)
 	}
 	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "upgrade blocked by older members: m1,m3") {
@@ -196,12 +192,14 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	// An old member is killed and must catch up with entries written by the new leader.
 	kill(t, m3)
 	m3.launch()
-	u.await("the killed member has rejoined", func() bool { return u.voters() == len(u.members) && u.status(m3).Applied >= u.status(m2).Applied })
+	u.await("the killed member has rejoined", func() bool {
+		return u.voters() == len(u.members) && u.status(m3, client.ClusterOptions{}).Applied >= u.status(m2, client.ClusterOptions{}).Applied
+	})
 
 	u.upgrade(m3)
 	u.upgrade(m1)
 	u.await("every member supports the new format", func() bool {
-		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m).Format != 2 })
+		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m, client.ClusterOptions{}).Format != 2 })
 	})
 	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node n1 is not locked")
 	u.checkConsistent(stop())
@@ -232,7 +230,7 @@ func (u *upgradeCluster) restoreWithCurrent() {
 // checkConsistent verifies that no acknowledged write was lost and that all members have the same state.
 func (u *upgradeCluster) checkConsistent(acknowledged []fleet.TenantID) {
 	u.t.Helper()
-	tenants, err := client.All[fleet.Tenant](u.t.Context(), u.client(), "/v1/tenants", nil)
+	tenants, err := u.client().ListTenants(u.t.Context())
 	if err != nil {
 		u.t.Fatal(err)
 	}
@@ -251,7 +249,7 @@ func (u *upgradeCluster) checkConsistent(acknowledged []fleet.TenantID) {
 	u.await("all members have the same state", func() bool {
 		var hashes, indexes []string
 		for _, m := range u.members {
-			s := u.status(m, "hash=true")
+			s := u.status(m, client.ClusterOptions{Hash: true})
 			hashes, indexes = append(hashes, s.StateHash), append(indexes, fmt.Sprint(s.Applied))
 		}
 		return len(slices.Compact(hashes)) == 1 && hashes[0] != "" && len(slices.Compact(indexes)) == 1

@@ -70,7 +70,7 @@ func (a *app) printError(p *apiv1.Problem) {
 		}
 	}
 	line := "fleetctl: " + sanitize(p.Detail)
-	if p.Field != "" {
+	if p.Field != "" && !strings.Contains(p.Detail, "("+p.Field+")") { // validation errors already name the field
 		line += " (" + sanitize(p.Field) + ")"
 	}
 	if p.Status >= 500 && p.RequestID != "" {

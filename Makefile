@@ -95,7 +95,7 @@ test-load: peers ## Run every load scenario at its smallest size
 	$(TEST) -timeout 30m $(LOAD)
 
 test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
-	$(TEST) -race -p 2 -timeout 30m -skip '$(NO_RACE)' $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
+	$(TEST) -race -p 2 -timeout 30m -skip '$(NO_RACE)' $(CONCURRENT) ./controlplane/api/... ./controlplane/client ./controlplane/discovery \
 		./deploy/devfleet ./deploy/localfleet ./tls/issuance
 	$(TEST) -race -short $(FAULT)
 	$(TEST) -race -timeout 20m -run 'TestDevfleet_Demo|$(RUNBOOK)|TestDisasterRecovery' $(E2E)

@@ -107,7 +107,9 @@ type API struct {
 }
 
 // New returns an API with all operations registered.
-func New(o Options) *API {
+func New(o Options) *API { return newAPI(o, false) }
+
+func newAPI(o Options, omitInternal bool) *API {
 	a := &API{
 		o: o, streams: newStreamRegistry(), tokenUsage: &tokenUsage{seen: map[fleet.TokenID]time.Time{}},
 		settleTimeout: settleTimeout,
@@ -116,6 +118,7 @@ func New(o Options) *API {
 		Member: o.Member, State: o.State, Consensus: o.Consensus, OwnStats: o.OwnStats,
 		Forward: o.Forward, ForwardBlocking: o.ForwardBlocking, ClientCAs: o.ClientCAs, Limits: o.Callers,
 		TokenUsed: a.tokenUsage.record, Replay: a.restore, Telemetry: o.Telemetry, Now: o.Now,
+		OmitInternal: omitInternal,
 	})
 	a.o.Consensus = a.Consensus()
 	a.registerCluster()

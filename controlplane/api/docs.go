@@ -1,10 +1,11 @@
 package api
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"net/http"
-	"net/http/httptest"
+	"net/url"
 	"regexp"
 	"sync"
 
@@ -54,15 +55,21 @@ func swaggerUI() http.HandlerFunc {
 			"validatorUrl":             "null", // the validator badge is an external request
 		},
 	})
-	page := httptest.NewRecorder()
-	ui.ServeHTTP(page, httptest.NewRequest(http.MethodGet, docsPath, nil))
-	policy := contentSecurityPolicy(page.Body.Bytes())
+	var page pageRecorder
+	ui.ServeHTTP(&page, &http.Request{URL: &url.URL{Path: docsPath}})
+	policy := contentSecurityPolicy(page.Bytes())
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Security-Policy", policy)
 		w.Header().Set("Referrer-Policy", "no-referrer")
 		ui.ServeHTTP(w, r)
 	}
 }
+
+// pageRecorder is an http.ResponseWriter that keeps only the body.
+type pageRecorder struct{ bytes.Buffer }
+
+func (*pageRecorder) Header() http.Header { return http.Header{} }
+func (*pageRecorder) WriteHeader(int)     {}
 
 // contentSecurityPolicy returns a policy that allows only this origin and the page's own inline scripts and styles.
 func contentSecurityPolicy(page []byte) string {

@@ -171,7 +171,7 @@ type AggregateQuery struct {
 	TenantPath
 	Select  []string  `query:"select" maxItems:"4" doc:"Measures to compute: count (default), blocked, first, last."`
 	GroupBy []string  `query:"group_by" maxItems:"8" doc:"Fields to group by: type, host, status, node, region, client_ip, method, path, point, parameter, response_status, minute, hour, day."`
-	Where   []string  `query:"where,explode" maxItems:"100" doc:"Filters of the form field:operator:value, where operator is eq, ne, in or prefix. All filters must match. Repeated in filters on a field form one set." example:"[\"type:in:sqli\",\"type:in:xss\",\"path:prefix:/api/\"]"`
+	Where   []string  `query:"where,explode" maxItems:"100" doc:"Filters of the form field:operator:value, where operator is eq, ne, in or prefix. Repeat the parameter for each filter, because a value may contain commas. All filters must match. Repeated in filters on a field form one set." example:"[\"type:in:sqli\",\"type:in:xss\",\"path:prefix:/api/\"]"`
 	OrderBy []string  `query:"order_by" maxItems:"8" doc:"Fields or measures to sort by, prefixed with - for descending order. Defaults to the first measure descending, or to time." example:"[\"-count\"]"`
 	Since   time.Time `query:"since" doc:"Start of the time range, inclusive. Defaults to one day before until."`
 	Until   time.Time `query:"until" doc:"End of the time range, exclusive. Defaults to now."`
@@ -203,13 +203,20 @@ func (in *AggregateQuery) aggregation() (events.Aggregation, error) {
 	return a, nil
 }
 
-func (a *API) eventQuery(ctx context.Context, in *AggregateQuery) (*Body[apiv1.Page[map[string]any]], error) {
+// EventGroup is a row of an aggregation. It maps the grouped fields and the selected measures to their values.
+type EventGroup map[string]any
+
+func (a *API) eventQuery(ctx context.Context, in *AggregateQuery) (*Body[apiv1.Page[EventGroup]], error) {
 	q, err := in.aggregation()
 	if err != nil {
 		return nil, err
 	}
 	p, err := a.o.Events.Aggregate(ctx, q)
-	return &Body[apiv1.Page[map[string]any]]{Body: apiv1.Page[map[string]any]{Items: p.Rows, Next: p.Next}}, err
+	groups := make([]EventGroup, len(p.Rows))
+	for i, row := range p.Rows {
+		groups[i] = row
+	}
+	return &Body[apiv1.Page[EventGroup]]{Body: apiv1.Page[EventGroup]{Items: groups, Next: p.Next}}, err
 }
 
 // ExportQuery filters an event export.

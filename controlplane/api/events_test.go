@@ -80,6 +80,47 @@ func TestEventQuery_Aggregates(t *testing.T) {
 	}
 }
 
+func TestQuery_ListParameters(t *testing.T) {
+	f := open(t, 2)
+	red := f.at(1, f.tenant("red", ""))
+	for seq, path := range []string{"/a,b", "/c", "/d"} {
+		e := eventAt(uint64(seq+1), time.Now().Add(-time.Minute))
+		e.Path = path
+		f.putEvent(e, 1)
+	}
+	want := []map[string]any{
+		{"path": "/c", "type": "sqli", "count": 1.0, "blocked": 1.0},
+		{"path": "/a,b", "type": "sqli", "count": 1.0, "blocked": 1.0},
+	}
+	for name, query := range map[string]string{
+		"comma-separated": "group_by=type,path&select=count,blocked&order_by=type,-path",
+		"repeated":        "group_by=type&group_by=path&select=count&select=blocked&order_by=type&order_by=-path",
+		"mixed":           "group_by=type,path&select=count&select=blocked&order_by=count,type&order_by=-path",
+		"empty values":    "group_by=&group_by=type,path&select=count,blocked&order_by=-path&where=",
+	} {
+		var got apiv1.Page[map[string]any]
+		red.call("GET", "/v1/tenants/red/events:query?"+query+"&where=path:in:/a,b&where=path:in:/c", nil).want(200).into(&got)
+		if diff := cmp.Diff(want, got.Items); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", name, diff)
+		}
+	}
+}
+
+func TestQuery_RejectsRepeatedScalar(t *testing.T) {
+	f := open(t, 2)
+	red := f.at(1, f.tenant("red", ""))
+	for field, path := range map[string]string{
+		"query.type":        "events?type=sqli&type=xss",
+		"query.limit":       "hosts?limit=1&limit=2",
+		"query.consistency": "hosts?consistency=stale&consistency=linearizable",
+		"query.index":       "hosts?index=0&index=0",
+	} {
+		if got := red.call("GET", "/v1/tenants/red/"+path, nil).want(422); got.Field != field {
+			t.Errorf("%s: got field %q, want %q", path, got.Field, field)
+		}
+	}
+}
+
 func TestEventExport(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")

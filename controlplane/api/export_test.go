@@ -37,3 +37,6 @@ func (a *API) OpenBlocking() int {
 	_, n := a.InFlight()
 	return n
 }
+
+// PublicSpec returns the public OpenAPI document without the generated descriptions.
+var PublicSpec = publicSpec

@@ -142,7 +142,7 @@ func (a *API) checkListExpiry(t time.Time) error {
 type ListCheckInput struct {
 	TenantPath
 	// Address is the IP address to look up.
-	Address    string `query:"address" required:"true" maxLength:"64"`
+	Address    string `query:"address" required:"true" maxLength:"64" doc:"IP address to look up."`
 	Country    string `query:"country" maxLength:"2" doc:"Two-letter country code of the address, to match country entries."`
 	ASN        uint32 `query:"asn" doc:"Autonomous system number of the address."`
 	Datacenter bool   `query:"datacenter" doc:"Whether the address belongs to a hosting provider."`

@@ -1,17 +1,47 @@
 package api
 
 import (
+	"cmp"
+	_ "embed"
 	"encoding/json"
+	"fmt"
+
+	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/edgefleet/edgefleet/controlplane/api/server"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
+// The order matters: the binary that prints the document embeds the descriptions.
+//go:generate go test -run ^TestDescriptions_AreCurrent$ -update .
 //go:generate sh -c "go run ../cmd/controlplane openapi > ../../docs/openapi.json.new && mv ../../docs/openapi.json.new ../../docs/openapi.json"
 
-// OpenAPI returns the OpenAPI document as JSON. It is committed as docs/openapi.json.
+// descriptions maps "Schema" and "Schema.property" to text that is generated from the doc comments of the wire types.
+// It omits fields that have a doc tag.
+//
+//go:embed descriptions.json
+var descriptions []byte
+
+// OpenAPI returns the public OpenAPI document as JSON. It omits the operations of nodes and members, and is committed
+// as docs/openapi.json.
 func OpenAPI() ([]byte, error) {
-	return json.MarshalIndent(New(Options{Telemetry: observability.Discard()}).Spec(), "", "  ")
+	var text map[string]string
+	if err := json.Unmarshal(descriptions, &text); err != nil {
+		return nil, fmt.Errorf("decode schema descriptions: %w", err)
+	}
+	doc := publicSpec()
+	delete(doc.Components.SecuritySchemes, "mtls") // only internal operations use it
+	for name, schema := range doc.Components.Schemas.Map() {
+		schema.Description = text[name]
+		for property, s := range schema.Properties {
+			s.Description = cmp.Or(s.Description, text[name+"."+property])
+		}
+	}
+	return json.MarshalIndent(doc, "", "  ")
+}
+
+func publicSpec() *huma.OpenAPI {
+	return newAPI(Options{Telemetry: observability.Discard()}, true).Spec()
 }
 
 // Tags group the operations in the API reference.

@@ -2,19 +2,21 @@ package api_test
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
-	"html"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/getkin/kin-openapi/openapi3"
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability"
 )
 
 type document struct {
@@ -58,6 +60,7 @@ type parameter struct {
 }
 
 type schema struct {
+	Description          string            `json:"description"`
 	Ref                  string            `json:"$ref"`
 	Type                 any               `json:"type"`
 	Format               string            `json:"format"`
@@ -68,16 +71,89 @@ type schema struct {
 	Required             []string          `json:"required"`
 }
 
+// spec returns the description of all operations, including the internal ones.
 func spec(t *testing.T) (raw []byte, d document) {
 	t.Helper()
-	raw, err := api.OpenAPI()
+	raw, err := json.Marshal(api.New(api.Options{Telemetry: observability.Discard()}).Spec())
 	must(t, err)
 	must(t, json.Unmarshal(raw, &d))
 	return raw, d
 }
 
+// publicDocument loads the published document with an independent OpenAPI implementation.
+func publicDocument(t *testing.T) *openapi3.T {
+	t.Helper()
+	raw, err := api.OpenAPI()
+	must(t, err)
+	doc, err := openapi3.NewLoader().LoadFromData(raw)
+	must(t, err)
+	return doc
+}
+
+func TestOpenAPI_Validates(t *testing.T) {
+	must(t, publicDocument(t).Validate(t.Context()))
+}
+
+func TestOpenAPI_OmitsInternalOperations(t *testing.T) {
+	public := publicDocument(t)
+	_, all := spec(t)
+	for path, methods := range all.Paths {
+		for method, op := range methods {
+			internal := strings.HasSuffix(op.Scope, "certificate") || op.Scope == "nothing"
+			item := public.Paths.Value(path)
+			if published := item != nil && item.GetOperation(strings.ToUpper(method)) != nil; published == internal {
+				t.Errorf("%s: published is %t, want %t", op.ID, published, !internal)
+			}
+		}
+	}
+	if public.Components.Schemas["EnrollRequest"] != nil {
+		t.Error("the schema of an internal operation is published")
+	}
+}
+
+func TestOpenAPI_DescribesOperations(t *testing.T) {
+	doc := publicDocument(t)
+	for _, item := range doc.Paths.Map() {
+		for _, op := range item.Operations() {
+			if len(op.Tags) != 1 || doc.Tags.Get(op.Tags[0]) == nil || doc.Tags.Get(op.Tags[0]).Description == "" {
+				t.Errorf("%s: got tags %q, want one tag with a description", op.OperationID, op.Tags)
+			}
+			for _, p := range op.Parameters {
+				if p.Value.Description == "" {
+					t.Errorf("%s: parameter %s has no description: add a doc tag", op.OperationID, p.Value.Name)
+				}
+			}
+			if op.Extensions["x-audit"] != nil && op.Parameters.GetByInAndName("header", "Edgefleet-Reason") == nil {
+				t.Errorf("%s: the Edgefleet-Reason header is not described", op.OperationID)
+			}
+		}
+	}
+}
+
+func TestOpenAPI_DescribesSchemas(t *testing.T) {
+	raw, err := api.OpenAPI()
+	must(t, err)
+	var d document // kin-openapi would report the description of a referenced schema as that of the property
+	must(t, json.Unmarshal(raw, &d))
+	legal := regexp.MustCompile(`^[A-Z][A-Za-z0-9]*$`)
+	for name, s := range d.Components.Schemas {
+		if !legal.MatchString(name) {
+			t.Errorf("schema name %q does not match %s", name, legal)
+		}
+		if s.Description == "" {
+			t.Errorf("%s has no description: add a doc comment and run 'make generate'", name)
+		}
+		for property, p := range s.Properties {
+			if p.Description == "" {
+				t.Errorf("%s.%s has no description: add a doc comment and run 'make generate'", name, property)
+			}
+		}
+	}
+}
+
 func TestOpenAPI_IsCurrent(t *testing.T) {
-	raw, _ := spec(t)
+	raw, err := api.OpenAPI()
+	must(t, err)
 	committed, err := os.ReadFile("../../docs/openapi.json")
 	must(t, err)
 	if !bytes.Equal(append(raw, '\n'), committed) {
@@ -217,40 +293,30 @@ func TestOpenAPI_Schemas(t *testing.T) {
 func TestDocsPage(t *testing.T) {
 	f := open(t, 2)
 	f.lead("") // the page needs neither leader nor token
-	got := f.at(1, "").call("GET", "/docs", nil).want(200)
-	if ct := got.header.Get("Content-Type"); ct != "text/html; charset=utf-8" {
-		t.Errorf("content type %q", ct)
+	anonymous := f.at(1, "")
+	page := anonymous.call("GET", "/docs", nil).want(200)
+	if got := page.header.Get("Content-Type"); got != "text/html" {
+		t.Errorf("got content type %q, want text/html", got)
 	}
-	if csp := got.header.Get("Content-Security-Policy"); !strings.HasPrefix(csp, "default-src 'none'; ") || strings.Contains(csp, "script-src") || strings.Contains(csp, "http") {
-		t.Errorf("policy %q", csp)
+	policy := page.header.Get("Content-Security-Policy")
+	if !strings.HasPrefix(policy, "default-src 'none'; ") || regexp.MustCompile(`unsafe-|https?:|\*`).MatchString(policy) {
+		t.Errorf("policy %q is not strict", policy)
 	}
-	text := html.UnescapeString(string(got.body))
-	_, d := spec(t)
-	for path, methods := range d.Paths {
-		for method, op := range methods {
-			for _, part := range []string{`id="` + op.ID + `"`, `<span class="method">` + strings.ToUpper(method) + "</span>" + path + "</code> " + op.Summary} {
-				if !strings.Contains(text, part) {
-					t.Errorf("%s %s: %q is not on the page", method, path, part)
-				}
-			}
-			for _, p := range op.Parameters {
-				if !strings.Contains(text, "<code>"+p.Name+"</code>") {
-					t.Errorf("%s %s: parameter %s is not on the page", method, path, p.Name)
-				}
-			}
+	for _, script := range regexp.MustCompile(`(?s)<script>(.*?)</script>`).FindAllSubmatch(page.body, -1) {
+		if !strings.Contains(policy, base64.StdEncoding.EncodeToString(hash(string(script[1])))) {
+			t.Errorf("the policy blocks the inline script %.60q", script[1])
 		}
 	}
-	for name := range d.Components.Schemas {
-		if !strings.Contains(text, `id="schema-`+name+`"`) {
-			t.Errorf("schema %s is not on the page", name)
+	for _, want := range []string{`"/v1/openapi.json"`, "validatorUrl: null", `src="/docs/swagger-ui-bundle.js"`} {
+		if !bytes.Contains(page.body, []byte(want)) {
+			t.Errorf("the page does not contain %s", want)
 		}
 	}
-	for _, link := range regexp.MustCompile(`(?:href|src|action|url)\s*[=(]\s*["']?([^"')> ]*)`).FindAllSubmatch(got.body, -1) {
-		if to := link[1]; !bytes.HasPrefix(to, []byte("#")) && !bytes.Equal(to, []byte("/v1/openapi.json")) {
+	for _, link := range regexp.MustCompile(`(?:href|src)="([^"]*)"`).FindAllSubmatch(page.body, -1) {
+		if to := string(link[1]); !strings.HasPrefix(to, "/docs/") {
 			t.Errorf("the page refers to %s", to)
+		} else {
+			anonymous.call("GET", to, nil).want(200)
 		}
-	}
-	if bytes.Contains(got.body, []byte("<script")) || bytes.Contains(got.body, []byte("//cdn")) || bytes.Contains(got.body, []byte("@import")) {
-		t.Error("the page has a script or loads external resources")
 	}
 }

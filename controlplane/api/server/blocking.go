@@ -217,14 +217,10 @@ func (s *Server) isStopping() bool {
 
 // withoutBlockingParams returns r without index and wait, which the handlers do not declare.
 func withoutBlockingParams(r *http.Request) *http.Request {
-	u := *r.URL
-	q := u.Query()
+	q := r.URL.Query()
 	q.Del("index")
 	q.Del("wait")
-	u.RawQuery = q.Encode()
-	out := r.WithContext(r.Context())
-	out.URL = &u
-	return out
+	return withQuery(r, q)
 }
 
 // bufferedResponse is a response that can be discarded or sent later.
@@ -258,7 +254,7 @@ func (s *Server) describeBlocking(op Operation) {
 	if op.Watch == nil {
 		return
 	}
-	spec := operationOf(s.huma.OpenAPI().Paths[op.Path], op.Method)
+	spec := s.specOf(op)
 	zero, length := 0.0, 40
 	spec.Parameters = append(spec.Parameters,
 		&huma.Param{

@@ -124,7 +124,7 @@ func (s *Server) describeIdempotency(op Operation) {
 	if !op.supportsIdempotencyKey() {
 		return
 	}
-	spec := operationOf(s.huma.OpenAPI().Paths[op.Path], op.Method)
+	spec := s.specOf(op)
 	length := fleet.MaxIdempotencyKeyLength
 	spec.Parameters = append(spec.Parameters, &huma.Param{
 		Name: headerIdempotencyKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",

@@ -97,6 +97,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, c *Caller) error 
 	if op.Scope != Public && c.anonymous() {
 		return s.Authorize(op, *c, "") // reject before reading the body
 	}
+	if r, err = op.normalizeQuery(r); err != nil {
+		return err
+	}
 	release, err := s.limiters.Load().callers.acquire(c.limitKey(), op.LongRunning || op.Watch != nil && r.URL.Query().Has("index"), s.o.Now())
 	if err != nil {
 		return err

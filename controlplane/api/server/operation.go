@@ -77,6 +77,14 @@ type Operation struct {
 	ResponseSchema reflect.Type
 	// Ranges reports whether the handler supports range requests.
 	Ranges bool
+
+	// query holds the kind of each query parameter. Handle derives it from the handler's input.
+	query map[string]queryKind
+}
+
+// isInternal reports whether only nodes and members call op.
+func (op Operation) isInternal() bool {
+	return op.Internal || op.Scope == NodesOnly || op.Scope == MembersOnly
 }
 
 // pattern returns the operation's http.ServeMux pattern.
@@ -84,39 +92,10 @@ func (op Operation) pattern() string { return op.Method + " " + op.Path }
 
 // Handle registers an operation. The handler runs after authorization, and its errors are converted to problems.
 func Handle[I, O any](s *Server, op Operation, h func(ctx context.Context, in *I) (*O, error)) {
-	_, body := reflect.TypeFor[I]().FieldByName("Body")
-	body = body || op.UploadLimit > 0
-	o := huma.Operation{
-		OperationID: op.ID, Method: op.Method, Path: op.Path, Summary: op.Summary, DefaultStatus: op.Status,
-		Description: op.Description, Tags: []string{op.Tag.Name},
-		MaxBodyBytes: maxBody + 1, BodyReadTimeout: -1, // already buffered by readBody
-		Extensions:  map[string]any{"x-duty": string(op.Duty), "x-permission": string(op.Permission), "x-scope": op.Scope.String()},
-		Responses:   s.errorResponses(op, body),
-		Middlewares: huma.Middlewares{s.guard(op)},
+	if s.o.OmitInternal && op.isInternal() {
+		return
 	}
-	if op.Approval != nil {
-		o.Extensions["x-two-person-approval"] = true
-		o.Responses["202"] = &huma.Response{Description: "The request is pending two-person approval.", Content: map[string]*huma.MediaType{
-			"application/json": {Schema: s.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval")},
-		}}
-	}
-	if op.Audit != 0 {
-		o.Extensions["x-audit"] = op.Audit.String()
-	}
-	switch op.Scope {
-	case Operators, TenantOwn, AnyToken:
-		o.Security = []map[string][]string{{"token": {}}}
-	case NodesOnly, MembersOnly:
-		o.Security = []map[string][]string{{"mtls": {}}}
-	case Public:
-		o.Security = []map[string][]string{{}}
-	case DenyAll:
-	}
-	if op.Method == http.MethodPost && op.Status == 0 {
-		o.DefaultStatus = http.StatusCreated
-	}
-	s.ops[op.pattern()] = op
-	huma.Register(s.huma, o, func(ctx context.Context, in *I) (*O, error) {
+	huma.Register(s.huma, s.humaOperation(op, reflect.TypeFor[I]()), func(ctx context.Context, in *I) (*O, error) {
 		out, err := s.runIdempotent(ctx, new(O), func() (any, error) {
 			approved, err := s.requireApproval(ctx, op, in)
 			if err != nil {
@@ -145,13 +124,9 @@ func Handle[I, O any](s *Server, op Operation, h func(ctx context.Context, in *I
 		}
 		return nil, p
 	})
-	s.describeContent(op)
-	s.describePrecondition(op, reflect.TypeFor[O]())
-	s.describeIdempotency(op)
-	s.describeBlocking(op)
-	// huma registers these schemas for its own errors, which transformError replaces.
-	delete(s.huma.OpenAPI().Components.Schemas.Map(), "ErrorModel")
-	delete(s.huma.OpenAPI().Components.Schemas.Map(), "ErrorDetail")
+	s.describe(op, reflect.TypeFor[O]())
+	op.query = queryKinds(s.specOf(op))
+	s.ops[op.pattern()] = op
 }
 
 func (s *Server) view() *state.View { return s.o.State.Read() }

@@ -94,8 +94,7 @@ func RetryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, e
 
 // describePrecondition adds the ETag and precondition headers to the OpenAPI document.
 func (s *Server) describePrecondition(op Operation, output reflect.Type) {
-	item := s.huma.OpenAPI().Paths[op.Path]
-	spec := operationOf(item, op.Method)
+	spec := s.specOf(op)
 	if op.Conditional {
 		spec.Parameters = append(spec.Parameters, &huma.Param{
 			Name: headerIfMatch, In: "header", Required: op.Method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
@@ -124,19 +123,4 @@ func setHeader(res *huma.Response, name, description string) {
 		res.Headers = map[string]*huma.Param{}
 	}
 	res.Headers[name] = &huma.Header{Description: description, Schema: &huma.Schema{Type: huma.TypeString}}
-}
-
-// operationOf returns the OpenAPI operation for method.
-func operationOf(item *huma.PathItem, method string) *huma.Operation {
-	switch method {
-	case http.MethodGet:
-		return item.Get
-	case http.MethodPut:
-		return item.Put
-	case http.MethodPost:
-		return item.Post
-	case http.MethodPatch:
-		return item.Patch
-	}
-	return item.Delete
 }

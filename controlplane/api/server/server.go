@@ -71,9 +71,11 @@ type Options struct {
 	// TokenUsed is called for every request with a valid token.
 	TokenUsed func(fleet.TokenID, time.Time)
 	// Replay fills out, a handler's output, from the stored response to an earlier request with the same idempotency key.
-	Replay    func(ctx context.Context, out any, stored fleet.IdempotencyRecord) error
-	Telemetry *observability.Telemetry
-	Now       func() time.Time
+	Replay func(ctx context.Context, out any, stored fleet.IdempotencyRecord) error
+	// OmitInternal makes Handle skip internal operations. Such a Server is only useful for its public Spec.
+	OmitInternal bool
+	Telemetry    *observability.Telemetry
+	Now          func() time.Time
 }
 
 // Connection and request limits. Event streams extend the write timeout as they progress.

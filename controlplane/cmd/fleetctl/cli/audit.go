@@ -365,8 +365,11 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 		return err
 	}
 	newest, err := s.ListAuditEntries(ctx, client.AuditFilter{Newest: true}, client.Limit(1))
-	if err != nil || len(newest) == 0 {
-		return errors.Join(err, a.printLine("no audit entries"))
+	if err != nil {
+		return err
+	}
+	if len(newest) == 0 {
+		return a.printLine("no audit entries")
 	}
 	status, err := s.GetCluster(ctx, client.ClusterOptions{})
 	if errors.Is(err, fleet.ErrDenied) {

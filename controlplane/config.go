@@ -315,14 +315,6 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (c Consul) withDefaults() Consul {
-	setDefault(&c.MemberService, "edgefleet-controlplane")
-	setDefault(&c.NodeService, "edgefleet-edge")
-	setDefault(&c.TTL, 30*time.Second)
-	setDefault(&c.DeregisterAfter, time.Hour)
-	return c
-}
-
 func setDefault[T comparable](field *T, value T) {
 	if *field == *new(T) {
 		*field = value

@@ -173,6 +173,14 @@ func (b Backup) validate() error {
 	return b.location().Validate()
 }
 
+func (c Consul) withDefaults() Consul {
+	setDefault(&c.MemberService, "edgefleet-controlplane")
+	setDefault(&c.NodeService, "edgefleet-edge")
+	setDefault(&c.TTL, 30*time.Second)
+	setDefault(&c.DeregisterAfter, time.Hour)
+	return c
+}
+
 func (c Config) validateConsul() error {
 	for _, entry := range c.RetryJoin {
 		if entry == discovery.SeedConsul && c.Consul.Address == "" {

@@ -31,12 +31,12 @@ func TestCanonical(t *testing.T) {
 		{name: "maximum length", in: long + "a", want: long + "a"},
 
 		{name: "empty", in: "", wantErr: "empty"},
-		{name: "two trailing dots", in: "example.com..", wantErr: "is not a host"},
-		{name: "empty label", in: "a..example.com", wantErr: "is not a host"},
+		{name: "two trailing dots", in: "example.com..", wantErr: "is not a valid hostname"},
+		{name: "empty label", in: "a..example.com", wantErr: "is not a valid hostname"},
 		{name: "254 bytes", in: long + "aa", wantErr: "limit is 253"},
 		{name: "very long input", in: strings.Repeat("x", 5000), wantErr: "limit is 253"},
 		{name: "one label", in: "localhost", wantErr: "one label"},
-		{name: "underscore", in: "_x.example.com", wantErr: "is not a host"},
+		{name: "underscore", in: "_x.example.com", wantErr: "is not a valid hostname"},
 		{name: "a URL", in: "https://api.example.com/", wantErr: "is a URL"},
 		{name: "a port", in: "api.example.com:8443", wantErr: "has a port"},
 		{name: "wildcard over a public suffix", in: "*.co.uk", wantErr: "public suffix"},
@@ -59,7 +59,7 @@ func TestCanonical(t *testing.T) {
 		{name: "private public suffix", in: "github.io", wantErr: "public suffix"},
 		{name: "broken A-label", in: "xn--a-ecp.ru-xn--.example.com", wantErr: "internationalized hostname"},
 		{name: "A-label of plain text", in: "xn--example-.com", wantErr: "internationalized hostname"},
-		{name: "NUL byte", in: "a\x00.example.com", wantErr: "is not a host"},
+		{name: "NUL byte", in: "a\x00.example.com", wantErr: "is not a valid hostname"},
 		{name: "broken UTF-8", in: "\xff.example.com", wantErr: "internationalized hostname"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

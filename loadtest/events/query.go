@@ -131,7 +131,7 @@ func shiftDay(ctx context.Context, path, from, to string, offset time.Duration) 
 	} {
 		s = strings.NewReplacer("FROM", from, "TO", to, "BACK", fmt.Sprint(offset.Nanoseconds())).Replace(s)
 		if _, err := db.ExecContext(ctx, s); err != nil {
-			return fmt.Errorf("redate %s: %w", path, err)
+			return fmt.Errorf("shift events in %s: %w", path, err)
 		}
 	}
 	return nil

@@ -125,9 +125,9 @@ func (a *API) registerDataManifest() {
 		ID: "data-manifest", Tag: tagMasking,
 		Method: http.MethodGet, Path: "/v1/tenants/{tenant}/data-manifest",
 		Scope: server.TenantOwn, Permission: fleet.PermTenantsRead, Duty: fleet.DutyDataManifest,
-		Routing: server.RouteLocal,
-		Summary: "Get the data manifest: the classes, fields, destinations and volume of data that leaves the " +
-			"nodes for a tenant",
+		Routing:     server.RouteLocal,
+		Summary:     "Get the data manifest",
+		Description: "It lists the classes, fields, destinations and volume of the data that leaves the nodes.",
 	}, a.dataManifest)
 }
 

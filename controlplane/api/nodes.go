@@ -209,8 +209,8 @@ func (a *API) registerGroupKeys() {
 		Method: http.MethodPost, Path: "/v1/groups/{name}/rekey",
 		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyOperating,
 		Audit: command.TypeGroupRekey, Status: http.StatusOK,
-		Summary: "Rekey a node group after a node compromise: start a new key epoch and renew its certificates " +
-			"with new private keys",
+		Summary:     "Rekey a node group after a node compromise",
+		Description: "It starts a new key epoch and renews the certificates with new private keys.",
 	}, a.groupRekey)
 }
 

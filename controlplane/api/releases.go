@@ -330,8 +330,8 @@ func (a *API) registerRings() {
 		Method: http.MethodPut, Path: "/v1/tenants/{tenant}/update-policy",
 		Scope: server.TenantOwn, Permission: fleet.PermNodesWrite, Duty: fleet.DutyConsole,
 		Audit: command.TypeTenantPut, Conditional: true,
-		Summary: "Set the update policy of a tenant with a dedicated node group: ring, maintenance windows, " +
-			"hold and pin",
+		Summary:     "Set the update policy of a tenant with a dedicated node group",
+		Description: "The policy has a ring, maintenance windows, a hold and a pin.",
 	}, a.tenantUpdatePolicy)
 }
 

@@ -34,9 +34,9 @@ func (a *API) registerRuleSets() {
 		ID: "rule-explain", Tag: tagRules,
 		Method: http.MethodPost, Path: "/v1/tenants/{tenant}/rules/explain",
 		Scope: server.TenantOwn, Permission: fleet.PermRulesRead, Duty: fleet.DutyRules,
-		Status: http.StatusOK,
-		Summary: "Explain how a sample request is inspected: mode, conditions, points, rules, masks and " +
-			"outcome",
+		Status:      http.StatusOK,
+		Summary:     "Explain how a sample request is inspected",
+		Description: "The response shows the mode, conditions, points, rules, masks and outcome.",
 	}, a.ruleExplain)
 	server.Handle(a.Server, server.Operation{
 		ID: "rule-impact", Tag: tagRules,

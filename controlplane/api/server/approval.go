@@ -121,7 +121,7 @@ func (s *Server) ServeApproved(ctx context.Context, ap fleet.Approval, as Caller
 		r.Header.Set(headerIfMatch, ap.IfMatch)
 	}
 	as.request = r
-	w := &replayRecorder{header: http.Header{}, status: http.StatusOK}
+	w := &bufferedResponse{header: http.Header{}}
 	s.mux.ServeHTTP(w, r.WithContext(context.WithValue(ctx, callerKey{}, as)))
 	if w.status < 300 {
 		return ""
@@ -132,22 +132,6 @@ func (s *Server) ServeApproved(ctx context.Context, ap fleet.Approval, as Caller
 	}
 	return fmt.Sprintf("%d: %.500s", w.status, p.Detail)
 }
-
-// replayRecorder captures the response to a replayed request.
-type replayRecorder struct {
-	header http.Header
-	status int
-	body   bytes.Buffer
-}
-
-// Header implements http.ResponseWriter.
-func (r *replayRecorder) Header() http.Header { return r.header }
-
-// Write implements http.ResponseWriter.
-func (r *replayRecorder) Write(b []byte) (int, error) { return r.body.Write(b) }
-
-// WriteHeader implements http.ResponseWriter.
-func (r *replayRecorder) WriteHeader(status int) { r.status = status }
 
 // An upload is too large to store in an approval, so only its digest is stored. After approval the requester uploads
 // the same bytes again, which executes the approval.

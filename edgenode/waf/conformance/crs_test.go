@@ -28,7 +28,7 @@ type verdict string
 const (
 	passes verdict = "passes"
 	// rejected means that the edge returned an error before any rule ran, and nothing reached the origin.
-	rejected verdict = "refused"
+	rejected verdict = "rejected"
 	fails    verdict = "fails"
 )
 

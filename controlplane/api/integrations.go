@@ -96,7 +96,7 @@ func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord,
 
 func (a *API) integrationView(i fleet.Integration) apiv1.IntegrationView {
 	p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
-	out := apiv1.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), Replay: p.Replay}
+	out := apiv1.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), ReplayProgress: p.Replay}
 	if n := len(p.Deliveries); n > 0 {
 		out.Last = &p.Deliveries[n-1]
 	}

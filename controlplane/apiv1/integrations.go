@@ -42,8 +42,8 @@ type (
 		Health fleet.IntegrationHealth `json:"health"`
 		// Last is the most recent delivery attempt.
 		Last *fleet.Delivery `json:"last_delivery,omitempty"`
-		// Replay is the progress of the replay, if any.
-		Replay *fleet.ReplayProgress `json:"replay_progress,omitempty"`
+		// ReplayProgress is the progress of the replay, if any.
+		ReplayProgress *fleet.ReplayProgress `json:"replay_progress,omitempty"`
 	}
 	// IntegrationTestResult is the result of a test delivery.
 	IntegrationTestResult struct {

@@ -129,15 +129,15 @@ func (a *app) integrationShow() *cobra.Command {
 			t.row("status", i.Status)
 			t.row("notice", i.Notice)
 			t.row("events sent", i.Sent)
-			if r := i.Replay; i.Integration.Replay != nil {
+			if r := i.ReplayProgress; i.Replay != nil {
 				state := "pending"
-				if r != nil && r.ID == i.Integration.Replay.ID {
+				if r != nil && r.ID == i.Replay.ID {
 					state = strconv.FormatUint(r.Events, 10) + " events so far"
 					if r.Done {
 						state = "done, " + strconv.FormatUint(r.Events, 10) + " events"
 					}
 				}
-				t.row("replay", "from "+i.Integration.Replay.Since.Format(time.RFC3339)+": "+state)
+				t.row("replay", "from "+i.Replay.Since.Format(time.RFC3339)+": "+state)
 			}
 			t.row("created", a.age(i.CreatedAt))
 			return t.flush()

@@ -116,20 +116,19 @@ func (m *member) startConsensus(ctx context.Context) (err error) {
 	return nil
 }
 
-// startReleases starts the stores for release content and the rollout follower.
+// startReleases starts the store of release files and the rollout follower.
 func (m *member) startReleases(ctx context.Context) error {
 	if m.sandbox = releases.ProbeSandbox(); m.sandbox.State != fleet.CheckOK {
 		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail", m.sandbox.Detail)
 	}
 	m.releases = releases.NewStore(releases.Options{
-		Member: m.config.Member, FilesDir: m.dir.Path("releases"), BinariesDir: m.dir.Path("binaries"),
-		State: m.state, Voters: m.raft.Voters, Peer: m.peers.Client, Fetch: m.peers.Fetch, Logger: m.tel.Logger, Now: utcNow,
+		Member: m.config.Member, Dir: m.dir.Path("releases"),
+		State: m.state, Voters: m.raft.Voters, Peer: m.peers.Client, Logger: m.tel.Logger, Now: utcNow,
 	})
-	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{Path: m.config.Edgenode, State: m.state, Binaries: m.releases.Binaries})
-	m.components.Start(ctx, "binaries", m.releases.Binaries.Run)
+	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{Path: m.config.Edgenode, State: m.state, Files: m.releases.Files})
+	m.components.Start(ctx, "releases", m.releases.Files.Run)
 	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.releases.ListedDigest, Logger: m.tel.Logger, Now: utcNow}
 	m.components.Start(ctx, "rollouts", m.rollouts.TrackWaves)
-	m.components.Start(ctx, "releases", m.releases.Files.Run)
 	return nil
 }
 

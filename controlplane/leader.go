@@ -143,7 +143,7 @@ func (m *member) triggerLoop() *triggers.Loop {
 	}
 }
 
-// releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
+// releaseLoop returns the leader loop that renews the online signatures and tracks the availability of releases.
 func (m *member) releaseLoop() *rollouts.ReleaseLoop {
 	return &rollouts.ReleaseLoop{
 		State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.releases.VoterInventories,

@@ -55,13 +55,13 @@ func (w *worker) loadEngine() (*waf.Engine, error) {
 func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 	o := w.options
 	trust := o.Identity.Trust
-	releases, err := o.Config.ReleaseTrust()
-	if err != nil {
-		return nil, err
+	root, err := o.Config.UpdatesRoot()
+	if err != nil { // the node can still serve with the built-in rules
+		o.Telemetry.Logger.Error("managed rules releases are disabled", "err", err)
 	}
 	store, err := state.Open(state.Options{
 		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, ManifestKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
-		Certificates: w.table, OwnAddresses: o.Config.Addresses, HasGeoData: len(o.Config.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
+		Certificates: w.table, OwnAddresses: o.Config.Addresses, HasGeoData: len(o.Config.GeoFiles) > 0, UpdatesRoot: root, Managed: engine, Telemetry: o.Telemetry,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open state: %w", err)

@@ -26,9 +26,6 @@ const (
 	ReleaseOSPatch ReleaseKind = "os_patch"
 )
 
-// ReleaseKinds lists the kinds of release.
-var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseOSPatch}
-
 // ManifestKind returns the kind of manifest that distributes releases of kind k, or "" if assignments distribute them.
 func (k ReleaseKind) ManifestKind() ManifestKind {
 	return releaseManifestKinds[k]
@@ -36,34 +33,11 @@ func (k ReleaseKind) ManifestKind() ManifestKind {
 
 var releaseManifestKinds = map[ReleaseKind]ManifestKind{ReleaseRuleset: ManifestManaged, ReleaseKillSwitch: ManifestKillSwitch}
 
-// Release is an immutable, content-addressed version of an artifact that is rolled out to nodes.
-type Release struct {
-	// Kind is the kind of content, such as ruleset.
-	Kind ReleaseKind `json:"kind"`
-	// Version is a semantic version in the form MAJOR.MINOR.PATCH, without pre-release or build parts.
+// RulesRelease identifies a release of the managed rules. It is the TUF target rules/<version>.json.
+type RulesRelease struct {
+	// Version is the release version in the form MAJOR.MINOR.PATCH.
 	Version string `json:"version"`
-	// Digest is the SHA-256 digest of the content.
-	Digest Digest `json:"digest"`
-	// Size is the size of the content in bytes.
-	Size int64 `json:"size"`
-	// UpgradesFrom is the list of versions that can upgrade to this release. Empty means that only new nodes accept it.
-	UpgradesFrom []string `json:"upgrades_from,omitempty"`
-}
-
-// SignedRelease is a release statement with its signatures. Package release signs and verifies it.
-type SignedRelease struct {
-	// Statement is the exact JSON encoding of the Release that was signed.
-	Statement []byte `json:"statement"`
-	// Signatures is the list of signatures, each from a different key.
-	Signatures []ReleaseSignature `json:"signatures,omitempty"`
-}
-
-// ReleaseSignature is a signature of a release statement.
-type ReleaseSignature struct {
-	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex-encoded.
-	KeyID string `json:"key_id"`
-	// Signature is the Ed25519 signature.
-	Signature []byte `json:"signature"`
+	Content
 }
 
 // CompareVersions compares two valid release versions. The result is negative if a is older than b.
@@ -76,20 +50,12 @@ func CompareVersions(a, b string) int {
 }
 
 // Validate checks the invariants of r.
-func (r Release) Validate() error {
-	if !slices.Contains(ReleaseKinds, r.Kind) {
-		return Invalid("kind", "invalid release kind %q: use one of %v", string(r.Kind), ReleaseKinds)
+func (r RulesRelease) Validate() error {
+	if !validVersion(r.Version) {
+		return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", r.Version)
 	}
-	for _, v := range append([]string{r.Version}, r.UpgradesFrom...) {
-		if !validVersion(v) {
-			return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", v)
-		}
-	}
-	if slices.Contains(r.UpgradesFrom, r.Version) {
-		return Invalid("upgrades_from", "release %s cannot upgrade from itself", r.Version)
-	}
-	if r.Size <= 0 {
-		return Invalid("size", "release %s has %d bytes", r.Version, r.Size)
+	if r.Size <= 0 || r.Size > MaxBundleBytes {
+		return Invalid("size", "managed rules %s have %d bytes: must be 1 to %d", r.Version, r.Size, MaxBundleBytes)
 	}
 	return r.Digest.Validate()
 }
@@ -110,26 +76,22 @@ func validVersion(v string) bool {
 // BuiltIn is the version name of the managed rules embedded in the worker binary. They apply if no release is deployed.
 const BuiltIn = "built-in"
 
-// ReleaseRecord is the stored form of a release. Its content is in files on the members.
-type ReleaseRecord struct {
-	Release
-	// Signed is the release statement with its signatures.
-	Signed SignedRelease `json:"signed"`
-	// Withdrawn is set if nodes may no longer load the release.
-	Withdrawn *Withdrawal `json:"withdrawn,omitempty"`
-	Meta
+// PublishedRules is a published managed rules release. Its content is in a file on the members.
+type PublishedRules struct {
+	RulesRelease
+	// PublishedAt is the time when the release was first published.
+	PublishedAt time.Time `json:"published_at"`
+	// Available reports whether a majority of the members stores the content.
+	Available bool `json:"available"`
 }
 
-// Withdrawal records when and why a release was withdrawn.
+// Withdrawal records when and why an operator withdrew a managed rules release.
 type Withdrawal struct {
 	// At is the time of the withdrawal.
 	At time.Time `json:"at"`
 	// Reason is the operator's justification.
 	Reason string `json:"reason"`
 }
-
-// MaxReleases is the maximum number of releases per kind, including withdrawn releases.
-const MaxReleases = 1_000
 
 // GroupRuleset is the managed rules deployment of a node group. An empty version means the built-in rules.
 type GroupRuleset struct {
@@ -211,35 +173,45 @@ func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) Group
 	return r
 }
 
-// Without returns r with the withdrawn version removed, and reports whether r changed.
-func (r GroupRuleset) Without(version, reason string) (next GroupRuleset, changed bool) {
-	next = r
+// Versions returns the releases that r refers to.
+func (r GroupRuleset) Versions() []string {
+	versions := []string{r.Release, r.Previous}
+	if r.Canary != nil {
+		versions = append(versions, r.Canary.Release)
+	}
+	return slices.DeleteFunc(versions, func(v string) bool { return v == "" })
+}
+
+// Without returns r with the withdrawn version removed.
+func (r GroupRuleset) Without(version, reason string) GroupRuleset {
 	if r.Canary != nil && r.Canary.Release == version {
-		next.Canary, next.RollbackReason, changed = nil, reason, true
+		r.Canary, r.RollbackReason = nil, reason
 	}
 	if r.Previous == version {
-		next.Previous, changed = "", true
+		r.Previous = ""
 	}
 	if r.Release == version {
-		next.Release, next.Previous, changed = next.Previous, "", true
+		r.Release, r.Previous = r.Previous, ""
 	}
-	return next, changed
+	return r
 }
 
 // ManagedBundle is the content of a managed manifest: the managed rules release for each node of a group.
 type ManagedBundle struct {
 	// Release is the release for nodes that are not in Nodes. Nil means the built-in rules.
-	Release *SignedRelease `json:"release,omitempty"`
+	Release *RulesRelease `json:"release,omitempty"`
 	// Nodes is the list of nodes that the current rollout has reached.
 	Nodes []NodeID `json:"nodes,omitempty"`
 	// Canary is the release for those nodes. Nil means the built-in rules.
-	Canary *SignedRelease `json:"canary,omitempty"`
-	// Withdrawn is the list of content digests that nodes must not load.
+	Canary *RulesRelease `json:"canary,omitempty"`
+	// Metadata is the digest of the offline-signed TUF metadata that lists the releases.
+	Metadata Digest `json:"metadata,omitempty"`
+	// Withdrawn is the list of content digests that operators withdrew. Nodes must not load them.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }
 
 // For returns the release for node n.
-func (b ManagedBundle) For(n NodeID) *SignedRelease {
+func (b ManagedBundle) For(n NodeID) *RulesRelease {
 	if slices.Contains(b.Nodes, n) {
 		return b.Canary
 	}
@@ -248,6 +220,6 @@ func (b ManagedBundle) For(n NodeID) *SignedRelease {
 
 // Encode returns the blob whose digest is the manifest's root.
 func (b ManagedBundle) Encode() []byte {
-	raw, _ := json.Marshal(b) //nolint:errchkjson // strings and bytes always encode
+	raw, _ := json.Marshal(b) //nolint:errchkjson // strings and numbers always encode
 	return raw
 }

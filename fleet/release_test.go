@@ -8,24 +8,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestRelease_Validate(t *testing.T) {
-	good := func() fleet.Release {
-		return fleet.Release{Kind: fleet.ReleaseNode, Version: "1.4.2", Digest: fleet.DigestOf([]byte("x")), Size: 1, UpgradesFrom: []string{"1.4.1", "1.3.9"}}
+func TestRulesRelease_Validate(t *testing.T) {
+	good := func() fleet.RulesRelease {
+		return fleet.RulesRelease{Version: "1.4.2", Content: fleet.Content{Digest: fleet.DigestOf([]byte("x")), Size: 1}}
 	}
 	for name, tc := range map[string]struct {
-		change  func(*fleet.Release)
+		change  func(*fleet.RulesRelease)
 		wantErr string
 	}{
-		"valid":                  {func(*fleet.Release) {}, ""},
-		"unknown kind":           {func(r *fleet.Release) { r.Kind = "firmware" }, "invalid release kind"},
-		"two-part version":       {func(r *fleet.Release) { r.Version = "1.4" }, "MAJOR.MINOR.PATCH"},
-		"leading zero":           {func(r *fleet.Release) { r.Version = "1.04.2" }, "MAJOR.MINOR.PATCH"},
-		"pre-release version":    {func(r *fleet.Release) { r.Version = "1.4.2-rc1" }, "MAJOR.MINOR.PATCH"},
-		"invalid upgrade source": {func(r *fleet.Release) { r.UpgradesFrom = []string{"latest"} }, "MAJOR.MINOR.PATCH"},
-		"upgrade from itself":    {func(r *fleet.Release) { r.UpgradesFrom = []string{"1.4.2"} }, "cannot upgrade from itself"},
-		"empty content":          {func(r *fleet.Release) { r.Size = 0 }, "0 bytes"},
-		"missing digest":         {func(r *fleet.Release) { r.Digest = "" }, "not a digest"},
-		"no upgrade sources":     {func(r *fleet.Release) { r.UpgradesFrom = nil }, ""},
+		"valid":               {func(*fleet.RulesRelease) {}, ""},
+		"two-part version":    {func(r *fleet.RulesRelease) { r.Version = "1.4" }, "MAJOR.MINOR.PATCH"},
+		"leading zero":        {func(r *fleet.RulesRelease) { r.Version = "1.04.2" }, "MAJOR.MINOR.PATCH"},
+		"pre-release version": {func(r *fleet.RulesRelease) { r.Version = "1.4.2-rc1" }, "MAJOR.MINOR.PATCH"},
+		"empty content":       {func(r *fleet.RulesRelease) { r.Size = 0 }, "0 bytes"},
+		"oversized content":   {func(r *fleet.RulesRelease) { r.Size = fleet.MaxBundleBytes + 1 }, "must be 1 to"},
+		"missing digest":      {func(r *fleet.RulesRelease) { r.Digest = "" }, "not a digest"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := good()

@@ -23,7 +23,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/sample"
 	"github.com/edgefleet/edgefleet/observability"
 )
@@ -36,18 +35,13 @@ type Options struct {
 	// Keys and Library are nil on a member without the KEK.
 	Keys    *keys.Keys
 	Library *blobs.Library
-	// Releases stores managed rules releases on this member's disk.
-	Releases *blobs.Files
-	// Replicate copies a release to the other members and fails unless a majority stores it. It is nil if there are no
-	// other members.
-	Replicate func(context.Context, release.File) error
 	// CheckRuleset verifies that the node binary can load a release. It is nil if no node binary is available.
 	CheckRuleset func(ctx context.Context, content []byte) error
 	// Inspect runs a sample request through the node binary. It is nil if no node binary is available.
 	Inspect func(context.Context, sample.Case) (sample.Result, error)
-	// Binaries stores the files of binary releases on this member's disk.
-	Binaries *blobs.Binaries
-	Events   *events.Store
+	// Files stores the release files on this member's disk.
+	Files  *blobs.Files
+	Events *events.Store
 	// Usage holds the endpoint usage reported by nodes.
 	Usage *usage.Store
 	Audit *audit.Log

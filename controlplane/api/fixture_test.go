@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -297,7 +298,9 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 	}, time.Now)
 	m.api = api.New(api.Options{
 		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Binaries: &blobs.Binaries{Dir: t.TempDir(), State: m.state, Now: time.Now},
+		Files: &blobs.Files{Dir: t.TempDir(), State: m.state, Now: time.Now, Fetch: func(context.Context, fleet.Digest, io.Writer) error {
+			return fleet.NewError(fleet.ErrNotFound, "digest", "no member stores the file")
+		}},
 		Report:           func(r fleet.Report) { f.reports <- r },
 		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
 		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID) {

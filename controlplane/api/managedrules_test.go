@@ -1,8 +1,10 @@
 package api_test
 
 import (
-	"crypto/ed25519"
+	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -11,44 +13,58 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// ruleset returns a managed rules release, signed if key is not nil.
-func ruleset(t *testing.T, version, rule string, key ed25519.PrivateKey) release.File {
+// withRules returns r, signed, with a managed rules release added.
+func withRules(t *testing.T, r release.Repository, version, content string) release.Repository {
+	t.Helper()
+	r, err := r.AddRules(version, []byte(content), time.Now().AddDate(1, 0, 0))
+	must(t, err)
+	r, err = r.Sign(offlineKey)
+	must(t, err)
+	return r
+}
+
+// rulesFile returns managed rules that consist of one rule.
+func rulesFile(t *testing.T, rule string) string {
 	t.Helper()
 	content, err := managed.Content{Files: map[string]string{"REQUEST-900.conf": rule}}.Encode()
 	must(t, err)
-	f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
-	must(t, err)
-	if key != nil {
-		f.Signed = release.Sign(f.Signed, key)
+	return string(content)
+}
+
+// upload uploads a release file.
+func (f *fixture) upload(content string) {
+	f.op().call("POST", "/v1/release-files/"+string(fleet.DigestOf([]byte(content))), content).want(200)
+}
+
+// markRulesAvailable records that the members have replicated all managed rules, as the leader would.
+func (f *fixture) markRulesAvailable() {
+	p, _ := f.members[0].state.Read().NodeReleases()
+	p.Rules = slices.Clone(p.Rules)
+	for i := range p.Rules {
+		p.Rules[i].Available = true
 	}
-	return f
+	f.propose(command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
 }
 
 func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	f := open(t, 1)
-	_, key, err := ed25519.GenerateKey(nil)
-	must(t, err)
 	op := f.op()
-	one, two := ruleset(t, "1.9.0", "SecAction id:1", key), ruleset(t, "1.10.0", "SecAction id:2", key)
-	op.call("POST", "/v1/rulesets", ruleset(t, "1.9.0", "SecAction id:1", nil)).want(422)
-	mixed := one
-	mixed.Packed = two.Packed
-	op.call("POST", "/v1/rulesets", mixed).want(422)
-	op.call("POST", "/v1/rulesets", one).want(201)
-	op.call("POST", "/v1/rulesets", two).want(201)
-	f.at(0, f.tenant("acme", fleet.SecurityEdge)).call("GET", "/v1/rulesets", nil).want(403)
-
-	var fetched release.File
-	op.call("GET", "/v1/rulesets/1.9.0", nil).want(200).into(&fetched)
-	r, _, err := fetched.Open()
-	if err != nil || r.Version != "1.9.0" || len(fetched.Signed.Signatures) != 1 {
-		t.Errorf("%+v, %v", r, err)
+	var online apiv1.ReleaseKey
+	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
+	one, two := rulesFile(t, "SecAction id:1"), rulesFile(t, "SecAction id:2")
+	repo := withRules(t, withRules(t, repository(t, online), "1.9.0", one), "1.10.0", two)
+	op.call("POST", "/v1/releases", repo).want(404) // the files are not uploaded yet
+	for _, content := range []string{one, two, "not rules"} {
+		f.upload(content)
 	}
-	member := f.at(0, "", f.memberCert("m2"))
-	member.call("POST", "/v1/cluster/releases", two).want(200)
-	member.call("POST", "/v1/cluster/releases", mixed).want(422)
-	if _, content, err := two.Open(); err != nil || string(member.call("GET", "/v1/cluster/releases/"+string(fleet.DigestOf(content)), nil).want(200).body) != string(content) {
-		t.Errorf("a member downloaded different content: %v", err)
+	unsigned, err := repo.AddRules("2.0.0", []byte(one), time.Now().AddDate(1, 0, 0))
+	must(t, err)
+	op.call("POST", "/v1/releases", unsigned).want(403)
+	op.call("POST", "/v1/releases", withRules(t, repo, "2.0.0", "not rules")).want(422)
+	op.call("POST", "/v1/releases", repo).want(200)
+	f.at(0, f.tenant("acme", fleet.SecurityEdge)).call("GET", "/v1/rulesets", nil).want(403)
+	if got := op.call("GET", "/v1/release-files/"+string(fleet.DigestOf([]byte(one))), nil).want(200); string(got.body) != one {
+		t.Errorf("downloaded %q, want %q", got.body, one)
 	}
 
 	f.node("n1", 1)
@@ -57,6 +73,10 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	}
 	start("2.0.0").want(404)
 	start(fleet.BuiltIn).want(409)
+	if got := start("1.10.0").want(409); !strings.Contains(got.Detail, "have not replicated") {
+		t.Errorf("got %q, want the rollout blocked until the file is replicated", got.Detail)
+	}
+	f.markRulesAvailable()
 	var started fleet.NodeRollout
 	start("1.10.0").want(201).into(&started)
 	f.activate(started.ID)
@@ -73,6 +93,8 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	op.call("POST", "/v1/rulesets/1.10.0/withdraw", nil).want(422)
 	op.with("Edgefleet-Reason", "blocks uploads").call("POST", "/v1/rulesets/1.10.0/withdraw", nil).want(200)
 	start("1.10.0").want(404)
+	op.call("POST", "/v1/releases", withRules(t, repo, "1.10.1", two)).want(200)
+	start("1.10.1").want(404) // the withdrawal applies to the content
 	var g fleet.Group
 	op.call("GET", "/v1/groups/default", nil).want(200).into(&g)
 	if g.Ruleset == nil || g.Ruleset.Canary != nil || g.Ruleset.RollbackReason == "" {

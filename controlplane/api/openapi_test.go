@@ -167,7 +167,7 @@ func TestOpenAPI_IsCurrent(t *testing.T) {
 }
 
 // changesNothing lists the non-GET operations that record no audit entry. Crashes are recorded by their drill.
-var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "ruleset-stage", "release-upload"}
+var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "release-upload"}
 
 func TestOpenAPI_OperationMetadata(t *testing.T) {
 	_, d := spec(t)

@@ -1,7 +1,6 @@
 package api_test
 
 import (
-	"crypto/ed25519"
 	"crypto/tls"
 	"encoding/pem"
 	"errors"
@@ -236,12 +235,14 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		{"cluster-announce", func() testClient { return f.at(0, "", f.memberCert("m9")) }, "POST", "/v1/cluster/announce", moved, nil},
 		{"cluster-member-remove", nil, "DELETE", "/v1/cluster/members/m9", nil, nil},
 		{"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader", apiv1.LeaderTransfer{Reason: "work on the host"}, nil},
-		{"ruleset-publish", nil, "POST", "/v1/rulesets", ruleset(t, "1.0.0", "SecAction id:1", ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))), nil},
-		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
-		{"ruleset-stage", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
-		{"release-publish", nil, "POST", "/v1/releases", func() any { return repository(t, online, "1.0.0") }, nil},
+		{"release-publish", nil, "POST", "/v1/releases", func() any {
+			rules := rulesFile(t, "SecAction id:1")
+			f.upload(rules)
+			return withRules(t, repository(t, online, "1.0.0"), "1.0.0", rules)
+		}, nil},
+		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
 		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", apiv1.ReleasePromote{}, nil},
 		{"tenant-update-policy", func() testClient { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/update-policy", fleet.UpdatePolicy{Ring: 1}, nil},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {

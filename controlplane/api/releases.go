@@ -37,15 +37,16 @@ func (a *API) registerNodeReleases() {
 		Method: http.MethodGet, Path: "/v1/releases/repository",
 		Scope: server.Operators, Permission: fleet.PermNodesRead, Duty: fleet.DutyNodeCode,
 		Watch:   []state.Table{state.NodeReleases},
-		Summary: "Get the signed TUF repository of binary releases",
+		Summary: "Get the signed TUF repository",
 	}, a.releaseRepository)
 	server.Handle(a.Server, server.Operation{
 		ID: "release-publish", Tag: tagReleases,
 		Method: http.MethodPost, Path: "/v1/releases",
 		Scope: server.Operators, Permission: fleet.PermNodesWrite, Duty: fleet.DutyNodeCode,
 		Audit: command.TypeNodeReleasesPut, Status: http.StatusOK,
-		Summary:     "Publish a signed TUF repository",
-		Description: "Publishing does not deploy a release.",
+		Summary: "Publish a signed TUF repository",
+		Description: "Upload the files of new managed rules first, because they are validated. Publishing does not deploy a " +
+			"release, but groups roll back from managed rules that are no longer listed.",
 	}, a.releasePublish)
 	server.Handle(a.Server, server.Operation{
 		ID: "release-end", Tag: tagReleases,
@@ -162,6 +163,15 @@ func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Bod
 	if err != nil {
 		return nil, err
 	}
+	if err := a.checkNewRules(ctx, p, next); err != nil {
+		return nil, err
+	}
+	if current, _ := a.view().NodeReleases(); current.Revision != p.Revision { // changed during the slow validation
+		p = current
+		if next, err = p.Next(in.Body, online, a.o.Now(), in.Reset); err != nil {
+			return nil, err
+		}
+	}
 	summary, err := propose[release.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
 	return &Body[release.Summary]{Body: summary}, err
 }
@@ -238,16 +248,7 @@ func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[apiv1.Re
 }
 
 func (a *API) releaseFileList(_ context.Context, _ *struct{}) (*Body[apiv1.StoredFiles], error) {
-	stored := apiv1.StoredFiles{Digests: []fleet.Digest{}}
-	p, _ := a.view().NodeReleases()
-	for _, r := range p.Releases() {
-		for _, c := range r.Contents() {
-			if a.o.Binaries.Has(c.Digest) {
-				stored.Digests = append(stored.Digests, c.Digest)
-			}
-		}
-	}
-	return &Body[apiv1.StoredFiles]{Body: stored}, nil
+	return &Body[apiv1.StoredFiles]{Body: apiv1.StoredFiles{Digests: a.o.Files.Digests()}}, nil
 }
 
 // MetadataInput identifies a TUF metadata file.
@@ -274,7 +275,7 @@ type ReleaseFileInput struct {
 
 // releaseFile serves a file from disk. It supports ranges, so that a download can resume on any member.
 func (a *API) releaseFile(ctx context.Context, in *ReleaseFileInput) (*huma.StreamResponse, error) {
-	f, err := a.o.Binaries.Open(fleet.Digest(in.Digest))
+	f, err := a.o.Files.Open(fleet.Digest(in.Digest))
 	if err != nil {
 		return nil, err
 	}
@@ -303,7 +304,7 @@ func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.St
 	}
 	return &huma.StreamResponse{Body: func(hc huma.Context) {
 		r, w := humago.Unwrap(hc)
-		err := a.o.Binaries.Put(d, func(to io.Writer) error {
+		err := a.o.Files.Put(d, func(to io.Writer) error {
 			_, err := io.Copy(to, r.Body)
 			return err
 		})

@@ -181,7 +181,8 @@ func (a *API) plan(ctx context.Context, q apiv1.RolloutRequest, upgrade apiv1.No
 	}
 	req.Policy = policy
 	result := req.Plan()
-	if to.Kind == "" && !slices.Contains(published.Available, to.Version) {
+	rules, listed := published.RulesRelease(to.Version)
+	if to.Kind == "" && !slices.Contains(published.Available, to.Version) || to.Kind == fleet.ReleaseRuleset && listed && !rules.Available {
 		result.Blockers = append(result.Blockers, "the members have not replicated the files of release "+to.Version+" yet")
 	}
 	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open && !q.Emergency && req.Owner != fleet.Client {

@@ -10,6 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // supervisedNode enrolls a node with a supervisor report and marks all releases as available.
@@ -258,9 +259,12 @@ func TestNodeUpgrade_ManagedRules(t *testing.T) {
 	f.supervisedNode("n1", 1)
 	f.supervisedNode("n2", 2)
 	owner := f.at(0, f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"))
-	_, key, err := ed25519.GenerateKey(nil)
-	must(t, err)
-	f.op().call("POST", "/v1/rulesets", ruleset(t, "1.9.0", "SecAction id:1", key)).want(201)
+	var repo release.Repository
+	f.op().call("GET", "/v1/releases/repository", nil).want(200).into(&repo)
+	rules := rulesFile(t, "SecAction id:1")
+	f.upload(rules)
+	f.op().call("POST", "/v1/releases", withRules(t, repo, "1.9.0", rules)).want(200)
+	f.markRulesAvailable()
 	q := apiv1.NodeUpgrade{Nodes: []fleet.NodeID{"n1"}, Release: "1.9.0", Ruleset: true}
 	owner.call("POST", "/v1/nodes/upgrade", q).want(422)
 	q.Nodes = append(q.Nodes, "n2")

@@ -149,9 +149,10 @@ func (a *API) addManagedVerdict(ctx context.Context, out *apiv1.RuleExplanation,
 	if h, ok := a.view().Host(c.Host); ok {
 		t, _ := a.view().Tenant(h.Tenant)
 		if g, _ := a.view().Group(t.Spec.Group); g.Ruleset != nil && g.Ruleset.Release != "" {
-			r, _ := a.view().Release(fleet.ReleaseRuleset, g.Ruleset.Release)
+			p, _ := a.view().NodeReleases()
+			r, _ := p.RulesRelease(g.Ruleset.Release)
 			var err error
-			if c.Content, err = a.o.Releases.Blob(r.Digest); err != nil {
+			if c.Content, err = a.o.Files.Rules(r.Digest); err != nil {
 				return err
 			}
 			c.Release = r.Version

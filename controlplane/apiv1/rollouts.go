@@ -139,7 +139,8 @@ type (
 
 // ManagedRelease is a managed rules release and the node groups that run it.
 type ManagedRelease struct {
-	fleet.ReleaseRecord
+	fleet.PublishedRules
+	Withdrawn    *fleet.Withdrawal `json:"withdrawn,omitempty" doc:"Set if an operator withdrew the release. Nodes no longer load it."`
 	Groups       []fleet.GroupName `json:"groups" doc:"Node groups that run the release."`
 	CanaryGroups []fleet.GroupName `json:"canary_groups,omitempty" doc:"Node groups in which only some nodes run the release."`
 }

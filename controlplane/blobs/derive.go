@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
@@ -299,20 +300,26 @@ func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error
 	return out, nil
 }
 
-// rolloutTrees returns the single-blob trees that rollouts control: the managed rules assignment, whose content is in
-// Files, and the kill switches. A group that never had either has no such tree, except that a restore always produces a
-// kill switch tree.
+// rolloutTrees returns the trees that rollouts control: the managed rules assignment with the TUF metadata, and the
+// kill switches. The managed rules themselves are in Files. The first tree exists once a release list is published, and
+// the second once the group has had a kill switch or the cluster was restored.
 func rolloutTrees(v *state.View) map[slot]bundle.Tree {
 	trees := map[slot]bundle.Tree{}
-	add := func(g fleet.GroupName, kind fleet.ManifestKind, raw []byte) {
+	add := func(g fleet.GroupName, kind fleet.ManifestKind, raw []byte) bundle.Tree {
 		root := fleet.DigestOf(raw)
-		trees[slot{g, treeKey{kind: kind}}] = bundle.Tree{Root: root, Blobs: map[fleet.Digest][]byte{root: raw}}
+		t := bundle.Tree{Root: root, Blobs: map[fleet.Digest][]byte{root: raw}}
+		trees[slot{g, treeKey{kind: kind}}] = t
+		return t
 	}
+	published, _ := v.NodeReleases()
+	metadata := sync.OnceValue(published.Repository.OfflineMetadata)
 	cluster, _ := v.Cluster()
 	switches := v.SwitchRollouts()
 	for _, g := range v.Groups() {
 		if b, ok := v.ManagedBundle(g); ok {
-			add(g.Name, fleet.ManifestManaged, b.Encode())
+			if t := add(g.Name, fleet.ManifestManaged, b.Encode()); b.Metadata != "" {
+				t.Blobs[b.Metadata] = metadata()
+			}
 		}
 		// nodes may have kill switches that are newer than the snapshot
 		if r, ok := switches[g.Name]; ok || cluster.Incarnation > 1 {

@@ -19,7 +19,7 @@ import (
 )
 
 // inputs are the tables that bundles are derived from.
-var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.Releases, state.NodeRollouts}
+var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.NodeReleases, state.NodeRollouts}
 
 // Library serves signed manifests, group keys and blobs to nodes.
 type Library struct {
@@ -74,7 +74,7 @@ func New(s *state.Store, k *keys.Keys) *Library {
 	return &Library{store: s, keys: k, cache: newCache(), trees: map[slot][]retainedTree{}}
 }
 
-// With makes l also serve the release content in f. It must be called before l is used.
+// With makes l also serve the managed rules in f. It must be called before l is used.
 func (l *Library) With(f *Files) *Library {
 	l.files = f
 	return l
@@ -229,11 +229,11 @@ func (l *Library) CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.Mani
 	return group.tenants[t].leaf(treeKey{kind: k, canary: true}).Digest, true
 }
 
-// Blob returns a blob of a retained tree or the content of a release, or fleet.ErrNotFound.
+// Blob returns a blob of a retained tree or a managed rules file, or fleet.ErrNotFound.
 func (l *Library) Blob(d fleet.Digest) ([]byte, error) {
 	b, err := l.derivedBlob(d)
 	if err != nil && l.files != nil {
-		return l.files.Blob(d)
+		return l.files.Rules(d)
 	}
 	return b, err
 }

@@ -78,8 +78,8 @@ func (c *Client) ListManagedReleases(ctx context.Context, opts ...Option) ([]api
 }
 
 // WithdrawManagedRelease withdraws a managed rules release. Node groups that run it roll back.
-func (c *Client) WithdrawManagedRelease(ctx context.Context, version string, opts ...Option) (fleet.ReleaseRecord, error) {
-	return call[fleet.ReleaseRecord](ctx, c, newRequest(http.MethodPost, pathf("/v1/rulesets/%s/withdraw", version), nil, nil, opts))
+func (c *Client) WithdrawManagedRelease(ctx context.Context, version string, opts ...Option) (fleet.Withdrawal, error) {
+	return call[fleet.Withdrawal](ctx, c, newRequest(http.MethodPost, pathf("/v1/rulesets/%s/withdraw", version), nil, nil, opts))
 }
 
 // UploadReleaseFile uploads size bytes from body as a file of a release that is about to be published. It is never

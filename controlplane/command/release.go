@@ -5,28 +5,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-type (
-	// ReleasePut publishes a release whose content is stored on a majority of the members. The result is a
-	// fleet.ReleaseRecord.
-	ReleasePut struct {
-		Signed fleet.SignedRelease `json:"signed"`
-	}
-	// ReleaseWithdraw prevents nodes from loading a release and rolls back the groups that run it. The result is a
-	// fleet.ReleaseRecord.
-	ReleaseWithdraw struct {
-		Kind    fleet.ReleaseKind `json:"kind"`
-		Version string            `json:"version"`
-	}
-)
-
-// Type implements Body.
-func (ReleasePut) Type() Type { return TypeReleasePut }
+// ReleaseWithdraw prevents nodes from loading a managed rules release and rolls back the groups that run it. It needs
+// no signatures. The result is a fleet.Withdrawal.
+type ReleaseWithdraw struct {
+	Version string `json:"version"`
+}
 
 // Type implements Body.
 func (ReleaseWithdraw) Type() Type { return TypeReleaseWithdraw }
 
-// NodeReleasesPut replaces the published TUF metadata of binary releases. The proposer has verified the signatures, and
-// every node verifies them again. The result is an release.Summary.
+// NodeReleasesPut replaces the published TUF metadata and rolls back the groups that run managed rules that it no
+// longer lists. The proposer has verified the signatures, and every node verifies them again. The result is a
+// release.Summary.
 type NodeReleasesPut struct {
 	// IfRevision is the revision being replaced, or 0 for the first publication.
 	IfRevision uint64            `json:"if_revision,omitempty"`

@@ -89,7 +89,6 @@ const (
 	TypeFeedDelete
 	TypeTriggerPut
 	TypeTriggerDelete
-	TypeReleasePut
 	TypeReleaseWithdraw
 	TypeIntegrationPut
 	TypeIntegrationDelete
@@ -208,7 +207,6 @@ var commands = map[Type]descriptor{
 	TypeFeedDelete:             describe[FeedDelete]("feed_delete", 1),
 	TypeTriggerPut:             describe[TriggerPut]("trigger_put", 1),
 	TypeTriggerDelete:          describe[TriggerDelete]("trigger_delete", 1),
-	TypeReleasePut:             describe[ReleasePut]("release_put", 1),
 	TypeReleaseWithdraw:        describe[ReleaseWithdraw]("release_withdraw", 1),
 	TypeIntegrationPut:         describe[IntegrationPut]("integration_put", 1),
 	TypeIntegrationDelete:      describe[IntegrationDelete]("integration_delete", 1),

@@ -86,7 +86,6 @@ var handlers = indexHandlers(
 	withoutResult((*processor).feedDelete),
 	withResult((*processor).triggerPut),
 	withoutResult((*processor).triggerDelete),
-	withResult((*processor).releasePut),
 	withResult((*processor).releaseWithdraw),
 	withResult((*processor).integrationPut),
 	withResult((*processor).integrationDelete),

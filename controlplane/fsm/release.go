@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"reflect"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -8,72 +9,60 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// releasePut stores a release statement. The signatures are verified by the nodes, which alone have the trusted keys.
-func (p *processor) releasePut(b *command.ReleasePut) (any, error) {
-	r, err := release.ParseStatement(b.Signed)
-	if err != nil {
-		return nil, err
-	}
-	if r.Kind != fleet.ReleaseRuleset {
-		return nil, fleet.Invalid("kind", "releases of kind %s cannot be published here: use kind %s", r.Kind, fleet.ReleaseRuleset)
-	}
-	before, exists := p.tx.Release(r.Kind, r.Version)
-	if exists && before.Digest != r.Digest {
-		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s already exists with different content: use a new version", r.Version)
-	}
-	all := p.tx.Releases()
-	for _, other := range all {
-		if other.Digest == r.Digest && other.Withdrawn != nil {
-			return nil, fleet.NewError(fleet.ErrConflict, "digest", "this content was withdrawn as release %s: %s", other.Version, other.Withdrawn.Reason)
-		}
-	}
-	if !exists && len(all) >= fleet.MaxReleases {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "releases", "the limit of %d releases is reached", len(all))
-	}
-	rec := fleet.ReleaseRecord{Release: r, Signed: b.Signed, Meta: p.meta(before.Meta)}
-	p.tx.PutRelease(rec)
-	return rec, p.audit(b, releaseObject(r), "", orNil(before, exists), rec)
-}
-
-func releaseObject(r fleet.Release) string { return "release/" + string(r.Kind) + "/" + r.Version }
-
 // auditedWithdrawal is the audit representation of a withdrawn release and the groups that were rolled back from it.
 type auditedWithdrawal struct {
-	Release fleet.ReleaseRecord `json:"release"`
-	Groups  []fleet.Group       `json:"groups,omitempty"`
+	Release   fleet.PublishedRules `json:"release"`
+	Withdrawn *fleet.Withdrawal    `json:"withdrawn,omitempty"`
+	Groups    []fleet.Group        `json:"groups,omitempty"`
 }
 
 func (p *processor) releaseWithdraw(b *command.ReleaseWithdraw) (any, error) {
-	before, ok := p.tx.Release(b.Kind, b.Version)
+	before, _ := p.tx.NodeReleases()
+	r, ok := before.RulesRelease(b.Version)
 	if !ok {
-		return nil, errReleaseNotFound(b.Version)
+		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", b.Version)
 	}
-	if before.Withdrawn != nil {
-		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was already withdrawn: %s", b.Version, before.Withdrawn.Reason)
+	if w, withdrawn := before.Withdrawals[r.Digest]; withdrawn {
+		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was already withdrawn: %s", b.Version, w.Reason)
 	}
-	rec := before
-	rec.Withdrawn, rec.Meta = &fleet.Withdrawal{At: p.header.Time, Reason: p.header.Reason}, p.meta(before.Meta)
-	p.tx.PutRelease(rec)
-	after := auditedWithdrawal{Release: rec, Groups: p.rollBackGroups(rec)}
-	return rec, p.audit(b, releaseObject(rec.Release), "", before, after)
+	w := fleet.Withdrawal{At: p.header.Time, Reason: p.header.Reason}
+	next := before.WithWithdrawal(r.Digest, w)
+	next.Meta = p.meta(before.Meta)
+	p.tx.PutNodeReleases(next)
+	after := auditedWithdrawal{Release: r, Withdrawn: &w, Groups: p.rollBackGroups(before)}
+	return w, p.audit(b, "release/ruleset/"+r.Version, "", auditedWithdrawal{Release: r}, after)
 }
 
-// rollBackGroups removes a withdrawn release from the groups that run it or are rolling it out, and returns those
-// groups.
-func (p *processor) rollBackGroups(r fleet.ReleaseRecord) (affected []fleet.Group) {
+// rollBackGroups removes the managed rules that are no longer deployable from the groups that run them or are rolling
+// them out, and returns those groups. before is the previously published record.
+func (p *processor) rollBackGroups(before release.Published) (affected []fleet.Group) {
+	published, _ := p.tx.NodeReleases()
 	for _, g := range p.tx.Groups() {
-		if g.Ruleset == nil {
-			continue
+		rules, changed := g.Rules(), false
+		for _, version := range rules.Versions() {
+			if reason := withdrawalReason(before, published, version); reason != "" {
+				rules, changed = rules.Without(version, "release "+version+" was withdrawn: "+reason), true
+			}
 		}
-		next, changed := g.Ruleset.Without(r.Version, "release "+r.Version+" was withdrawn: "+r.Withdrawn.Reason)
-		if !changed {
-			continue
+		if changed {
+			g.Ruleset, g.Meta = &rules, p.meta(g.Meta)
+			p.tx.PutGroup(g)
+			affected = append(affected, g)
 		}
-		g.Ruleset, g.Meta = &next, p.meta(g.Meta)
-		p.tx.PutGroup(g)
-		affected = append(affected, g)
 	}
 	return affected
+}
+
+// withdrawalReason returns why groups must stop running a managed rules release, or "" if they may continue.
+func withdrawalReason(before, published release.Published, version string) string {
+	r, listed := published.RulesRelease(version)
+	if old, _ := before.RulesRelease(version); !listed || old.Digest != r.Digest {
+		return "the signers removed it from the release list"
+	}
+	if w, withdrawn := published.Withdrawals[r.Digest]; withdrawn {
+		return cmp.Or(w.Reason, "no reason was given")
+	}
+	return ""
 }
 
 // syncGroupRuleset updates a group's managed rules to match the state of their rollout.
@@ -96,8 +85,10 @@ func (p *processor) syncGroupRuleset(before fleet.NodeRolloutState, r fleet.Node
 	return nil
 }
 
-func errReleaseNotFound(version string) error {
-	return fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", version)
+// auditedPublication is the audit representation of a publication and the groups that it rolled back.
+type auditedPublication struct {
+	release.Summary
+	Groups []fleet.Group `json:"groups,omitempty"`
 }
 
 // nodeReleasesPut stores metadata that the proposer has verified. Verifying it here could let members of different
@@ -113,7 +104,8 @@ func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
 	next := b.Published
 	next.Meta = p.meta(before.Meta)
 	p.tx.PutNodeReleases(next)
-	return next.Summary(), p.audit(b, "node_releases", "", orNil(before.Summary(), exists), next.Summary())
+	after := auditedPublication{Summary: next.Summary(), Groups: p.rollBackGroups(before)}
+	return after.Summary, p.audit(b, "node_releases", "", orNil(before.Summary(), exists), after)
 }
 
 func (p *processor) releaseFindingPut(b *command.ReleaseFindingPut) (any, error) {

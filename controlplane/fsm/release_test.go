@@ -19,18 +19,20 @@ func (d generator) releases() command.Body {
 	case 4:
 		return publishNodeRelease(pick(d, 0, d.Uint64N(100)), version)
 	case 0:
-		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
+		return command.ReleaseWithdraw{Version: version}
 	}
-	return publishRuleset(version, version+pick(d, "", "other"))
+	return publishRules(pick(d, 0, d.Uint64N(100)), version+"="+pick(d, "one", "two"), "2.0.0=three")
 }
 
-// publishRuleset returns a command that publishes a managed rules release.
-func publishRuleset(version, content string) command.ReleasePut {
-	f, err := release.NewFile(fleet.ReleaseRuleset, version, []byte(content))
-	if err != nil {
-		panic(err) // a bug in the test
+// publishRules returns a command that publishes managed rules on top of a revision. Each release is VERSION=CONTENT.
+func publishRules(revision uint64, releases ...string) command.NodeReleasesPut {
+	p := release.Published{ID: release.PublishedID}
+	for _, r := range releases {
+		version, content, _ := strings.Cut(r, "=")
+		c := fleet.Content{Digest: fleet.DigestOf([]byte(content)), Size: int64(len(content))}
+		p.Rules = append(p.Rules, fleet.PublishedRules{RulesRelease: fleet.RulesRelease{Version: version, Content: c}, PublishedAt: noon})
 	}
-	return command.ReleasePut{Signed: f.Signed}
+	return command.NodeReleasesPut{IfRevision: revision, Published: p}
 }
 
 // deployRuleset is a step for mustApply that sets the default group's managed rules, as a finished rollout would. It is
@@ -50,12 +52,12 @@ func (d deployRuleset) writeTo(s *state.Store) {
 func useRuleset(version string) deployRuleset { return deployRuleset{Release: version} }
 
 func TestReleases(t *testing.T) {
-	one, two := publishRuleset("1.0.0", "one"), publishRuleset("1.1.0", "two")
+	one := publishRules(0, "1.0.0=one")
 	withdraw := func(version string) command.ReleaseWithdraw {
-		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
+		return command.ReleaseWithdraw{Version: version}
 	}
 	previous := deployRuleset{Release: "1.1.0", Previous: "1.0.0"}
-	both := []command.Body{one, two}
+	both := []command.Body{publishRules(0, "1.0.0=one", "1.1.0=two")}
 	wantRuleset := func(want fleet.GroupRuleset) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			g, _ := v.Group(fleet.DefaultGroup)
@@ -67,22 +69,36 @@ func TestReleases(t *testing.T) {
 			}
 		}
 	}
-	node, err := release.NewFile(fleet.ReleaseNode, "1.0.0", []byte("program"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	runCases(t, []testCase{
-		{name: "publish", when: one, object: "release/ruleset/1.0.0"},
-		{name: "republish same content", given: []command.Body{one}, when: one, object: "release/ruleset/1.0.0"},
-		{name: "same version with different content", given: []command.Body{one}, when: publishRuleset("1.0.0", "other"), wantErr: fleet.ErrConflict, errContains: "different content"},
-		{name: "binary release", when: command.ReleasePut{Signed: node.Signed}, wantErr: fleet.ErrInvalid, errContains: "cannot be published here"},
-		{name: "withdrawn content under new version", given: []command.Body{one, withdraw("1.0.0")}, when: publishRuleset("1.0.1", "one"), wantErr: fleet.ErrConflict, errContains: "withdrawn as release 1.0.0: test"},
+		{name: "withdrawal applies to every version with the content", given: []command.Body{publishRules(0, "1.0.0=one", "1.0.1=one"), useRuleset("1.0.1")}, when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},
 		{name: "group update keeps ruleset", given: append(both, useRuleset("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
 		{name: "withdrawal rolls back to previous release", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
 		{name: "withdrawal rolls back to built-in rules", given: append(both, useRuleset("1.0.0")), when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},
 		{name: "withdraw twice", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"), wantErr: fleet.ErrConflict, errContains: "already"},
 		{name: "withdraw unknown release", when: withdraw("1.0.0"), wantErr: fleet.ErrNotFound},
 	})
+}
+
+func TestNodeReleasesPut_RollsBackUnlistedRules(t *testing.T) {
+	for name, test := range map[string]struct {
+		listed []string
+		want   fleet.GroupRuleset
+	}{
+		"still listed":    {[]string{"1.0.0=one", "1.1.0=two", "1.2.0=three"}, fleet.GroupRuleset{Release: "1.1.0", Previous: "1.0.0"}},
+		"current removed": {[]string{"1.0.0=one"}, fleet.GroupRuleset{Release: "1.0.0"}},
+		"content changed": {[]string{"1.0.0=one", "1.1.0=other"}, fleet.GroupRuleset{Release: "1.0.0"}},
+		"both removed":    {nil, fleet.GroupRuleset{}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := populated(t).mustApply(t, publishRules(0, "1.0.0=one", "1.1.0=two"), deployRuleset{Release: "1.1.0", Previous: "1.0.0"})
+			p, _ := w.state.Read().NodeReleases()
+			w.mustApply(t, publishRules(p.Revision, test.listed...))
+			g, _ := w.state.Read().Group(fleet.DefaultGroup)
+			if diff := cmp.Diff(test.want, g.Rules()); diff != "" {
+				t.Error(diff)
+			}
+		})
+	}
 }
 
 // publishNodeRelease returns a command that publishes one release on top of a revision. It is unsigned because the

@@ -97,22 +97,14 @@ func (p *processor) mergeSnapshot(from *state.View) {
 			p.tx.PutLabel(l)
 		}
 	}
-	for _, r := range from.Releases() {
-		if _, ok := p.tx.Release(r.Kind, r.Version); !ok { // existing rows win, so withdrawals are preserved
-			p.tx.PutRelease(r)
-		}
-	}
 	if _, ok := p.tx.NodeReleases(); !ok { // existing metadata wins, so withdrawals are preserved
 		if r, ok := from.NodeReleases(); ok {
 			p.tx.PutNodeReleases(r)
 		}
 	}
 	p.reconcileIntegrations()
-	for _, r := range p.tx.Releases() {
-		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {
-			p.rollBackGroups(r) // the snapshot's groups may predate the withdrawal
-		}
-	}
+	published, _ := p.tx.NodeReleases()
+	p.rollBackGroups(published) // the snapshot's groups may predate a withdrawal
 	p.restoreLabels()
 }
 

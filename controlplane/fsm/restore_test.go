@@ -321,9 +321,9 @@ func TestSnapshotFile_StateHash(t *testing.T) {
 }
 
 func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
-	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"), publishRuleset("1.1.0", "two"), useRuleset("1.0.0"))
+	w := populated(t).mustApply(t, publishRules(0, "1.0.0=one", "1.1.0=two"), useRuleset("1.0.0"))
 	file := snapshotFile(w.state)
-	w.mustApply(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
+	w.mustApply(t, command.ReleaseWithdraw{Version: "1.0.0"}, command.ReleaseWithdraw{Version: "1.1.0"})
 	w.mustApply(t, stage("r1", file, 1)...)
 	w.mustApply(t, restoreOf(t, file, 1))
 	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Canary != nil {
@@ -333,7 +333,7 @@ func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
 
 // A restored candidate would have no rollout to promote it or roll it back.
 func TestClusterRestore_DropsCandidateRuleset(t *testing.T) {
-	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"))
+	w := populated(t).mustApply(t, publishRules(0, "1.0.0=one"))
 	w.mustApply(t, deployRuleset{Canary: &fleet.RulesetCanary{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}})
 	file := snapshotFile(w.state)
 	w.mustApply(t, useRuleset("")).mustApply(t, stage("r1", file, 1)...).mustApply(t, restoreOf(t, file, 1))

@@ -79,27 +79,6 @@ func (p *Peers) Client(id fleet.MemberID) (*client.Client, error) {
 	return client.New(client.Options{Addrs: []string{other.API}, TLS: p.opts.TLS(), Timeout: peerTimeout})
 }
 
-// Fetch tries each other member in turn and returns the first successful response.
-func (p *Peers) Fetch(ctx context.Context, path string) ([]byte, error) {
-	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "there is no other member"))
-	for _, other := range p.opts.State.Read().Members() {
-		if other.ID == p.opts.Member {
-			continue
-		}
-		c, peerErr := p.Client(other.ID)
-		if peerErr == nil {
-			var b []byte
-			if b, peerErr = c.Raw(ctx, http.MethodGet, path, nil, nil); peerErr == nil {
-				c.Close()
-				return b, nil
-			}
-			c.Close()
-		}
-		err = peerErr
-	}
-	return nil, err
-}
-
 // maxStatsBytes limits the size of a stats response.
 const maxStatsBytes = 4 << 10
 

@@ -33,8 +33,8 @@ type EdgenodeOptions struct {
 	// Path is the local edgenode binary. If it is empty, rule sets are not checked and requests cannot be inspected.
 	Path  string
 	State *state.Store
-	// Binaries provides the binaries that nodes run.
-	Binaries *blobs.Binaries
+	// Files provides the binaries that nodes run.
+	Files *blobs.Files
 }
 
 // Edgenode runs edgenode binaries in a sandbox, because the control plane does not link the WAF.
@@ -99,7 +99,7 @@ func (e *Edgenode) deployedBinaries() (map[string]string, error) {
 			delete(binaries, version)
 			continue
 		}
-		path, err := e.opts.Binaries.Executable(platform.Worker.Digest)
+		path, err := e.opts.Files.Executable(platform.Worker.Digest)
 		if err != nil {
 			return nil, fmt.Errorf("load the rule set with deployed release %s: %w", version, err)
 		}

@@ -29,7 +29,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := &blobs.Binaries{Dir: filepath.Join(dir, "binaries"), Now: time.Now}
+	p := &blobs.Files{Dir: filepath.Join(dir, "releases"), Now: time.Now}
 	s := state.New()
 	published := release.Published{ID: release.PublishedID, Repository: release.Repository{Descriptors: map[string][]byte{}}}
 	// release stores a worker binary and adds a node that runs it.
@@ -50,7 +50,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 		tx.Commit()
 	}
 	check := func() error {
-		return NewEdgenode(EdgenodeOptions{Path: local, State: s, Binaries: p}).CheckRuleset(t.Context(), []byte("rules"))
+		return NewEdgenode(EdgenodeOptions{Path: local, State: s, Files: p}).CheckRuleset(t.Context(), []byte("rules"))
 	}
 
 	release("1.0.0", "#!/bin/sh\ntest \"$1 $2 $(cat $3)\" = 'check --bundle rules'\n")

@@ -8,12 +8,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/http"
 	"slices"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/client"
@@ -26,45 +22,36 @@ import (
 // Options configures a [Store].
 type Options struct {
 	Member fleet.MemberID
-	// FilesDir and BinariesDir are the directories for managed rules content and for binary release files.
-	FilesDir, BinariesDir string
-	State                 *state.Store
+	// Dir is the directory of the release files.
+	Dir   string
+	State *state.Store
 	// Voters returns the IDs of the voters.
 	Voters func() []fleet.MemberID
 	Peer   func(id fleet.MemberID) (*client.Client, error)
-	Fetch  func(ctx context.Context, path string) ([]byte, error)
 	Logger *slog.Logger
 	Now    func() time.Time
 }
 
 // Store holds the release files of one member. Missing files are fetched from the other members.
 type Store struct {
-	// Files stores the content of managed rules releases.
+	// Files stores the binaries, attachments and managed rules.
 	Files *blobs.Files
-	// Binaries stores the files of binary releases.
-	Binaries *blobs.Binaries
 
 	opts Options
 }
 
-// NewStore returns a Store. The caller runs its Files and Binaries.
+// NewStore returns a Store. The caller runs its Files.
 func NewStore(o Options) *Store {
 	s := &Store{opts: o}
-	s.Files = &blobs.Files{Dir: o.FilesDir, State: o.State, Logger: o.Logger, Fetch: s.fetchContent}
-	s.Binaries = &blobs.Binaries{Dir: o.BinariesDir, State: o.State, Logger: o.Logger, Now: o.Now, Fetch: s.fetchBinary}
+	s.Files = &blobs.Files{Dir: o.Dir, State: o.State, Logger: o.Logger, Now: o.Now, Fetch: s.fetchFile}
 	return s
-}
-
-// fetchContent downloads the content of a managed rules release from another member.
-func (s *Store) fetchContent(ctx context.Context, d fleet.Digest) ([]byte, error) {
-	return s.opts.Fetch(ctx, "/v1/cluster/releases/"+string(d))
 }
 
 // releaseExpiryWarning is how long before the release list expires that the check warns. Offline signing takes time to
 // arrange.
 const releaseExpiryWarning = 30 * 24 * time.Hour
 
-// Check reports whether nodes will accept new binary releases. It returns nothing if none was ever published.
+// Check reports whether nodes will accept new releases. It returns nothing if none was ever published.
 func (s *Store) Check() []fleet.Check {
 	p, ok := s.opts.State.Read().NodeReleases()
 	if !ok {
@@ -83,7 +70,7 @@ func (s *Store) Check() []fleet.Check {
 		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the release list expires at %s, after which nodes reject new releases: run 'fleetctl release key "+
 			"rotate' and have the list signed", l.Expires.Format(time.DateOnly))
 	default:
-		c.Detail = fmt.Sprintf("%d releases listed, valid until %s", len(l.Releases), l.Expires.Format(time.DateOnly))
+		c.Detail = fmt.Sprintf("%d releases listed, valid until %s", len(l.Releases)+len(l.Rules), l.Expires.Format(time.DateOnly))
 	}
 	return []fleet.Check{c}
 }
@@ -102,7 +89,7 @@ func (s *Store) VoterInventories(ctx context.Context) (has []func(fleet.Digest) 
 // inventory returns a function that reports whether a member stores a release file.
 func (s *Store) inventory(ctx context.Context, id fleet.MemberID) (func(fleet.Digest) bool, error) {
 	if id == s.opts.Member {
-		return s.Binaries.Has, nil
+		return s.Files.Has, nil
 	}
 	c, err := s.opts.Peer(id)
 	if err != nil {
@@ -113,8 +100,8 @@ func (s *Store) inventory(ctx context.Context, id fleet.MemberID) (func(fleet.Di
 	return func(d fleet.Digest) bool { return slices.Contains(resp.Digests, d) }, err
 }
 
-// fetchBinary downloads a release file from the first other member that stores it.
-func (s *Store) fetchBinary(ctx context.Context, d fleet.Digest, w io.Writer) error {
+// fetchFile downloads a release file from the first other member that stores it.
+func (s *Store) fetchFile(ctx context.Context, d fleet.Digest, w io.Writer) error {
 	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "no reachable member stores the file %s: upload it again with 'fleetctl release publish'", d.Short()))
 	for _, other := range s.opts.State.Read().Members() {
 		if other.ID == s.opts.Member {
@@ -132,38 +119,6 @@ func (s *Store) fetchBinary(ctx context.Context, d fleet.Digest, w io.Writer) er
 		err = peerErr
 	}
 	return err
-}
-
-// Replicate sends locally stored release content to the other voters. It fails unless a majority stores it. The
-// remaining members fetch it later.
-func (s *Store) Replicate(ctx context.Context, f release.File) error {
-	voters := s.opts.Voters()
-	var stored atomic.Int32
-	if slices.Contains(voters, s.opts.Member) {
-		stored.Add(1)
-	}
-	var g errgroup.Group
-	for _, id := range voters {
-		if id == s.opts.Member {
-			continue
-		}
-		g.Go(func() error {
-			c, err := s.opts.Peer(id)
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			if _, err := c.Raw(ctx, http.MethodPost, "/v1/cluster/releases", nil, f); err != nil {
-				return fmt.Errorf("member %s: %w", id, err)
-			}
-			stored.Add(1)
-			return nil
-		})
-	}
-	if err := g.Wait(); int(stored.Load())*2 <= len(voters) {
-		return fleet.NewError(fleet.ErrUnavailable, "content", "only %d of %d members stored the content, but a majority is required: retry when the members are up (%v)", stored.Load(), len(voters), err)
-	}
-	return nil
 }
 
 // ListedDigest returns the digest of a binary release or patch plan, or "" if it is not in the signed list.

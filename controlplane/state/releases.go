@@ -1,35 +1,24 @@
 package state
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// Release returns a release.
-func (v *View) Release(k fleet.ReleaseKind, version string) (fleet.ReleaseRecord, bool) {
-	return get[fleet.ReleaseRecord](v, Releases, indexID, string(k), version)
-}
-
-// Releases lists the releases.
-func (v *View) Releases() []fleet.ReleaseRecord {
-	return list[fleet.ReleaseRecord](v, Releases, indexID)
-}
-
-// ManagedBundle returns the managed rules releases that the nodes of a group run. It reports false if the group has
-// never been assigned a release.
+// ManagedBundle returns the managed rules releases that the nodes of a group run. Groups on the built-in rules also get
+// a bundle, so that their nodes learn of withdrawals. It reports false if nothing has been published.
 func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
-	var b fleet.ManagedBundle
-	if g.Ruleset == nil {
-		return b, false
+	p, _ := v.NodeReleases()
+	if g.Ruleset == nil && p.Metadata == "" {
+		return fleet.ManagedBundle{}, false
 	}
-	b.Release = v.signedRuleset(g.Ruleset.Release)
-	if t := g.Ruleset.Canary; t != nil && (t.Release == "" || v.signedRuleset(t.Release) != nil) {
-		b.Nodes, b.Canary = t.Nodes, v.signedRuleset(t.Release)
-	}
-	for _, r := range v.Releases() {
-		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {
-			b.Withdrawn = append(b.Withdrawn, r.Digest)
-		}
+	rules := g.Rules()
+	b := fleet.ManagedBundle{Release: p.DeployableRules(rules.Release), Metadata: p.Metadata, Withdrawn: slices.Sorted(maps.Keys(p.Withdrawals))}
+	if t := rules.Canary; t != nil && (t.Release == "" || p.DeployableRules(t.Release) != nil) {
+		b.Nodes, b.Canary = t.Nodes, p.DeployableRules(t.Release)
 	}
 	return b, true
 }
@@ -37,27 +26,17 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 // ListedRuleset returns the managed rules release with the given version, which may be fleet.BuiltIn. It returns the
 // zero value if the release is unknown or withdrawn.
 func (v *View) ListedRuleset(version string) fleet.ListedRelease {
-	r, ok := v.Release(fleet.ReleaseRuleset, version)
-	if version == fleet.BuiltIn {
-		r.Digest = fleet.DigestOf(nil) // built-in rules have no content to distribute
-	} else if !ok || r.Withdrawn != nil {
-		return fleet.ListedRelease{}
+	digest := fleet.DigestOf(nil) // built-in rules have no content to distribute
+	if version != fleet.BuiltIn {
+		p, _ := v.NodeReleases()
+		r := p.DeployableRules(version)
+		if r == nil {
+			return fleet.ListedRelease{}
+		}
+		digest = r.Digest
 	}
-	return fleet.ListedRelease{Kind: fleet.ReleaseRuleset, Version: version, Digest: r.Digest}
+	return fleet.ListedRelease{Kind: fleet.ReleaseRuleset, Version: version, Digest: digest}
 }
-
-// signedRuleset returns the signed statement of a managed rules release. If the release is unknown or withdrawn, it
-// returns nil, which selects the built-in rules.
-func (v *View) signedRuleset(version string) *fleet.SignedRelease {
-	r, ok := v.Release(fleet.ReleaseRuleset, version)
-	if !ok || r.Withdrawn != nil {
-		return nil
-	}
-	return &r.Signed
-}
-
-// PutRelease stores a release.
-func (t *Tx) PutRelease(r fleet.ReleaseRecord) { put(t, Releases, r) }
 
 // NodeReleases returns the published metadata. It reports false if nothing has been published.
 func (v *View) NodeReleases() (release.Published, bool) {

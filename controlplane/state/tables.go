@@ -71,10 +71,8 @@ const (
 	ListEntries    Table = "ip_list_entries"
 	Feeds          Table = "ip_feeds"
 	// FeedChunks holds the content of feeds.
-	FeedChunks Table = "ip_feed_chunks"
-	Triggers   Table = "triggers"
-	// Releases holds managed rules releases; their content is stored in files.
-	Releases            Table = "releases"
+	FeedChunks          Table = "ip_feed_chunks"
+	Triggers            Table = "triggers"
 	Integrations        Table = "integrations"
 	IntegrationProgress Table = "integration_progress"
 	KillSwitches        Table = "kill_switches"
@@ -149,7 +147,6 @@ var descriptors = []descriptor{
 	describe[fleet.Feed](Feeds, restored|tenantOwned, compound("Tenant", "Name"), byTenant()),
 	describe[fleet.FeedChunk](FeedChunks, restored|tenantOwned, compound("Tenant", "Feed", "Digest"), byTenant()),
 	describe[fleet.Trigger](Triggers, restored|tenantOwned, field("ID"), byTenant()),
-	describe[fleet.ReleaseRecord](Releases, preserved, compound("Kind", "Version")),
 	describe[fleet.IntegrationRecord](Integrations, restored|tenantOwned, compound("Tenant", "ID"), byTenant()),
 	describe[fleet.IntegrationProgress](IntegrationProgress, preserved|tenantOwned, compound("Tenant", "ID"), byTenant()),
 	describe[fleet.KillSwitch](KillSwitches, restored, field("ID")),

@@ -129,7 +129,6 @@ var skippedEndpoints = map[string]string{
 	"/v1/tenants/{tenant}/events:tail":                 "endless stream; same content as the event list",
 	"/v1/tenants/{tenant}/users/{id}":                  "there are no users",
 	"/v1/users/{id}":                                   "there are no users",
-	"/v1/rulesets/{version}":                           "there are no managed rule sets",
 	"/v1/tenants/{tenant}/iplists/check":               "same content as the lists",
 	"/v1/tenants/{tenant}/iplists/feeds/{id}":          "there are no feeds",
 	"/v1/tenants/{tenant}/iplists/feeds/{id}/prefixes": "there are no feeds",

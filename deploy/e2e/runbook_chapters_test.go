@@ -127,8 +127,7 @@ func (l *runbookEnv) systemdInstall() {
 
 func (l *runbookEnv) edgeNodes() {
 	l.edge = &runningEdge{edge: newEdge(l.t, "n1", l.m1), log: &buffer{}}
-	key := l.chapterOn(chapterManaged, l.m1, l.m1.env()).mustRun("fleetctl ruleset key release.key")
-	l.edge.configure("heartbeat_interval: 1s", "log_level: warn", `release_keys: ["`+key+`"]`)
+	l.edge.configure("heartbeat_interval: 1s", "log_level: warn")
 	r := l.chapterOn("Manage nodes", l.m1, l.m1.env())
 	r.edge, r.token = l.edge, r.mustRun("fleetctl node join-token --group default --region eu-1")
 	r.mustRun("edgesupervisor run --config /etc/edgefleet/edge.yaml")
@@ -201,12 +200,12 @@ func (l *runbookEnv) hostsAndRules() {
 	l.badRules()
 	l.ipLists()
 	l.overload()
+	l.releases()
 	if race {
 		l.skip(chapterManaged) // validating a release takes thirty times as long under the race detector
 	} else {
 		l.managedRules()
 	}
-	l.releases()
 	l.webhook()
 }
 
@@ -240,7 +239,7 @@ func (l *runbookEnv) badRules() {
 func (l *runbookEnv) ipLists() {
 	l.m1.must("iplist", "add", "--tenant", "acme", "deny", "203.0.113.7", "--reason", "a mistake")
 	r, vars := l.chapterOn("An address was blocked by mistake", l.m1, l.m1.env()), []string{"TENANT", "acme"}
-	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "on the deny list", "a mistake")
+	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "matches the deny list", "a mistake")
 	r.expectContains(r.mustRun("fleetctl iplist history --tenant TENANT 203.0.113.7", vars...), "a mistake")
 	r.mustRun("fleetctl iplist delete --tenant TENANT 203.0.113.7", vars...)
 	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the allow list")

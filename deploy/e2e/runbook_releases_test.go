@@ -92,20 +92,31 @@ func (l *runbookEnv) patches() {
 
 const chapterManaged = "Release managed rules"
 
-// managedRules builds and rolls out a managed rules release that matches one word, then withdraws it.
+// managedRules builds and rolls out a managed rules release that matches one word, then withdraws it. It uses the
+// release list of the releases scenario. The node trusts the first root and must follow the key rotations.
 func (l *runbookEnv) managedRules() {
+	l.edge.stop()
+	l.edge.configure("heartbeat_interval: 1s", "log_level: warn", "updates_root_file: "+filepath.Join(l.dir, "root.json"))
+	l.edge.start("")
 	r := l.chapterOn(chapterManaged, l.m1, l.m1.env())
 	node := []string{"/etc/edgefleet/edge.yaml", l.edge.file(), "HOST", "www.acme.example", "q=x", "q=xyzzy"}
 	explain := `edgenode explain --config /etc/edgefleet/edge.yaml --curl "curl 'https://HOST/?q=x'"`
 	r.mustRun("edgenode ruleset unpack rules")
 	write(l.t, filepath.Join(l.dir, "rules", "REQUEST-945-OWN.conf"), `SecRule ARGS "@streq xyzzy" "id:945900,phase:2,pass,log,t:none,msg:'Magic word',tag:'attack-rce',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+5'"`+"\n")
-	r.expectContains(r.mustRun("edgenode ruleset build rules --version 1.4.0 --out ruleset.json"), "sha256:")
-	if rejected := r.shell("edgenode check --bundle ruleset.json --config " + l.edge.file()); rejected.code != fleet.ExitDenied {
-		l.t.Errorf("check of an unsigned release: exit code %d: %s", rejected.code, rejected.stderr)
+	r.expectContains(r.mustRun("edgenode ruleset build rules --out ruleset.json"), "sha256:")
+	r.mustRun("fleetctl release rules add releases.json 1.4.0 ruleset.json")
+	r.mustRun("fleetctl release key sign releases.json --key signer1.key")
+	check := "edgenode check --bundle ruleset.json --releases releases.json --config /etc/edgefleet/edge.yaml"
+	if rejected := r.shell(strings.NewReplacer(node...).Replace(check)); rejected.code != fleet.ExitDenied {
+		l.t.Errorf("check with one of two signatures: exit code %d: %s", rejected.code, rejected.stderr)
 	}
-	r.mustRun("fleetctl ruleset sign ruleset.json --key release.key")
-	r.expectContains(r.mustRun("edgenode check --bundle ruleset.json --config /etc/edgefleet/edge.yaml", node...), "loaded managed rules 1.4.0")
-	r.mustRun("fleetctl ruleset publish ruleset.json")
+	l.sign(r, "signer4")
+	r.expectContains(r.mustRun(check, node...), "loaded managed rules 1.4.0")
+	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload ruleset.json"), "published: rules 1.4.0")
+	r.expectContains(r.shell("fleetctl release export rules.tar && fleetctl release import rules.tar").stdout, "published: rules 1.4.0")
+	eventually(l.t, "the rules are available and the node is up", func() bool {
+		return strings.Contains(r.shell("fleetctl ruleset list").stdout, "yes") && strings.Contains(r.shell("fleetctl rollout plan --ruleset 1.4.0").stdout, "to 1 nodes")
+	})
 	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 started")
 	eventually(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
 	r.expectContains(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
@@ -122,4 +133,7 @@ func (l *runbookEnv) managedRules() {
 		return strings.Contains(r.shell(strings.NewReplacer(node...).Replace(explain)).stdout, "built-in, paranoia level 1")
 	})
 	r.expectContains(r.mustRun("fleetctl group show GROUP", "GROUP", "default"), "built-in")
+	r.mustRun("fleetctl release rules withdraw releases.json 1.4.0")
+	l.sign(r, "signer1", "signer4")
+	r.expectContains(r.shell("fleetctl release publish releases.json && fleetctl ruleset list -o json").stdout, `"items":[]`)
 }

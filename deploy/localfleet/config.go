@@ -105,15 +105,14 @@ type NodeConfig struct {
 	ControlPlane  []string `yaml:"control_plane,flow"`
 	DNSDrainDelay string   `yaml:"dns_drain_delay"`
 
-	JoinTokenFile     string   `yaml:"join_token_file,omitempty"`
-	UpdatesRootFile   string   `yaml:"updates_root_file,omitempty"`
-	ReleaseKeys       []string `yaml:"release_keys,omitempty"`
-	PollInterval      string   `yaml:"poll_interval,omitempty"`
-	HeartbeatInterval string   `yaml:"heartbeat_interval,omitempty"`
-	DrainTimeout      string   `yaml:"drain_timeout,omitempty"`
-	Resolver          string   `yaml:"resolver,omitempty"`
-	LogLevel          string   `yaml:"log_level,omitempty"`
-	OTLP              string   `yaml:"otlp_endpoint,omitempty"`
+	JoinTokenFile     string `yaml:"join_token_file,omitempty"`
+	UpdatesRootFile   string `yaml:"updates_root_file,omitempty"`
+	PollInterval      string `yaml:"poll_interval,omitempty"`
+	HeartbeatInterval string `yaml:"heartbeat_interval,omitempty"`
+	DrainTimeout      string `yaml:"drain_timeout,omitempty"`
+	Resolver          string `yaml:"resolver,omitempty"`
+	LogLevel          string `yaml:"log_level,omitempty"`
+	OTLP              string `yaml:"otlp_endpoint,omitempty"`
 }
 
 // NewNodeConfig returns the configuration of a node that listens on the standard ports of ip, and does not wait for DNS

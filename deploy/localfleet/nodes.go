@@ -11,7 +11,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // Node is an edge node: a supervisor process and its worker.
@@ -204,7 +203,6 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 	}
 	if c.releases != nil {
 		config.UpdatesRootFile = c.releases.Root()
-		config.ReleaseKeys = []string{release.EncodePublicKey(c.releases.Rules)}
 	}
 	file := config.DataDir + ".yaml"
 	if err := WriteConfig(file, config); err != nil {

@@ -2,8 +2,6 @@ package localfleet
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -17,18 +15,12 @@ import (
 // Releases publishes and rolls out releases to a cluster's nodes.
 type Releases struct {
 	releaser.Releaser
-	// Rules is the signing key for managed rules releases. The nodes trust it too.
-	Rules   ed25519.PrivateKey
 	members *Members
 }
 
 // EnableReleases initializes release signing. It applies to nodes that are started afterwards.
 func (c *Members) EnableReleases(ctx context.Context) (*Releases, error) {
-	_, rules, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("generate managed rules key: %w", err)
-	}
-	r := &Releases{members: c, Rules: rules, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
+	r := &Releases{members: c, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
 	for _, m := range c.All {
 		r.Addrs = append(r.Addrs, m.API())
 	}

@@ -6,13 +6,13 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
@@ -53,13 +53,8 @@ type Config struct {
 	WAF WAF `yaml:"waf"`
 	// Limits restricts the size and concurrency of client requests.
 	Limits Limits `yaml:"limits"`
-	// ReleaseKeys lists the public keys trusted to sign managed rules releases, as printed by 'fleetctl ruleset key'.
-	// If empty, the node rejects all releases and uses the rules built into its binary.
-	ReleaseKeys []string `yaml:"release_keys"`
-	// ReleaseThreshold is the number of release_keys that must sign a managed rules release; default 1.
-	ReleaseThreshold int `yaml:"release_threshold"`
-	// UpdatesRootFile is the TUF root metadata file that the node uses to verify binary releases and patch plans. If
-	// empty, the node rejects all updates and runs its installed binaries.
+	// UpdatesRootFile is the TUF root metadata file that the node uses to verify binary releases, managed rules and
+	// patch plans. If empty, the node rejects all of them and runs its installed binaries with their built-in rules.
 	UpdatesRootFile string `yaml:"updates_root_file"`
 	// Patch configures how patch plans are applied to the node's operating system.
 	Patch Patch `yaml:"patch"`
@@ -181,9 +176,6 @@ func (s Config) validate() error {
 	if n := len(s.Addresses); n == 0 || n > 16 {
 		return fleet.Invalid("addresses", "%d addresses: list 1 to 16 public IP addresses of this node", n)
 	}
-	if _, err := s.ReleaseTrust(); err != nil {
-		return err
-	}
 	for _, check := range []func() error{s.checkListeners, s.checkControlPlane, s.checkRanges} {
 		if err := check(); err != nil {
 			return err
@@ -288,9 +280,16 @@ func isHostPort(s string, listen bool) bool {
 	return err == nil && perr == nil && (listen || host != "" && n > 0)
 }
 
-// ReleaseTrust returns the keys and threshold that verify managed rules releases.
-func (s Config) ReleaseTrust() (release.Trust, error) {
-	return release.ParseTrust(s.ReleaseKeys, s.ReleaseThreshold)
+// UpdatesRoot returns the content of UpdatesRootFile, or nil if it is not set.
+func (s Config) UpdatesRoot() ([]byte, error) {
+	if s.UpdatesRootFile == "" {
+		return nil, nil
+	}
+	root, err := os.ReadFile(s.UpdatesRootFile)
+	if err != nil {
+		return nil, fleet.Invalid("updates_root_file", "cannot read updates_root_file: %v", err)
+	}
+	return root, nil
 }
 
 // Names of the directories and files in DataDir.

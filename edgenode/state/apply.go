@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -153,11 +154,14 @@ func (s *Store) checkOrder(h manifest.Manifest) error {
 	return nil
 }
 
-// applyManifest loads, persists and publishes a manifest. On error nothing changes.
+// applyManifest loads, persists and publishes a manifest. On error the served state does not change.
 func (s *Store) applyManifest(ctx context.Context, v verifiedManifest, keys keyset, fetch Fetch) error {
 	kind := v.manifest.Kind
-	l := loader{options: s.options, keys: keys, fetch: fetch, served: s.current[kind], withdrawn: s.withdrawn}
+	l := loader{options: s.options, keys: keys, fetch: fetch, served: s.current[kind], withdrawn: s.withdrawn, trust: &s.trust, now: time.Now()}
 	t, err := l.load(ctx, v.signed, v.manifest)
+	if kind == fleet.ManifestManaged {
+		err = errors.Join(err, s.storeTrust(err != nil))
+	}
 	if err != nil {
 		return err
 	}

@@ -42,6 +42,8 @@ type record struct {
 	Envelopes []fleet.KeyEnvelope `json:"envelopes,omitempty"`
 	// Incarnations contains the statements that verify the stored manifests, and the latest statement.
 	Incarnations []fleet.SignedIncarnation `json:"incarnations,omitempty"`
+	// Trust is the blob with the trusted TUF metadata.
+	Trust fleet.Digest `json:"trust,omitempty"`
 	// Blobs contains the inline blobs.
 	Blobs [][]byte `json:"blobs,omitempty"`
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
@@ -128,6 +129,11 @@ type loader struct {
 	skip func(tenant fleet.TenantID, err error)
 	// withdrawn contains the digests of releases that must not be loaded.
 	withdrawn map[fleet.Digest]bool
+	// trust verifies managed rules. The loader advances it even if it rejects the manifest.
+	trust *release.RulesTrust
+	// now is the time at which TUF metadata must be valid. It is zero for stored state, which loads regardless of
+	// expiry.
+	now time.Time
 }
 
 // load loads and validates the tree of h. An invalid bundle is rejected without affecting other tenants.

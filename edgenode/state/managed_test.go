@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
@@ -23,52 +24,69 @@ import (
 
 var wafEngine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{}) })
 
-// vendor creates releases. Either of its two keys is sufficient.
+// vendor maintains a release list. Either of its two keys is sufficient.
 type vendor struct {
 	*control
 	keys []ed25519.PrivateKey
+	root []byte
+	// list is the release list that manifests carry, and expires is its expiry after the next change.
+	list    release.Repository
+	expires time.Time
 }
 
 func newVendor(t *testing.T) *vendor {
 	t.Helper()
-	v := &vendor{control: newControl(t)}
+	v := &vendor{control: newControl(t), expires: time.Now().Add(time.Hour)}
+	var public []ed25519.PublicKey
 	for i := range byte(2) {
 		seed := make([]byte, ed25519.SeedSize)
 		seed[0] = i + 1
 		v.keys = append(v.keys, ed25519.NewKeyFromSeed(seed))
+		public = append(public, v.keys[i].Public().(ed25519.PublicKey))
 	}
+	v.change(release.NewRepository(release.Roles{Root: public, Targets: public, Threshold: 1, Online: public}, v.expires))
+	v.change(v.list.Sign(v.keys[0]))
+	v.root = v.list.Root()
 	return v
 }
 
-// release creates a release that detects common attacks and word.
-func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *fleet.SignedRelease {
+// change replaces the release list.
+func (v *vendor) change(r release.Repository, err error) {
+	v.t.Helper()
+	if err != nil {
+		v.t.Fatal(err)
+	}
+	v.list = r
+}
+
+// release lists a release that detects common attacks and word, and signs the list with keys.
+func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *fleet.RulesRelease {
 	v.t.Helper()
 	content, err := managed.Content{Files: map[string]string{"REQUEST-942.conf": `SecRule ARGS "@rx (?i)union|script|passwd|` + word + `" "id:942100,phase:2,pass,log,t:none,msg:'Found',tag:'attack-sqli',severity:2,setvar:tx.blocking_inbound_anomaly_score=5"`}}.Encode()
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
-	if err != nil {
-		v.t.Fatal(err)
-	}
+	v.change(v.list.AddRules(version, content, v.expires))
 	for _, k := range keys {
-		f.Signed = release.Sign(f.Signed, k)
+		v.change(v.list.Sign(k))
 	}
-	v.blobs[fleet.DigestOf(content)] = content
-	return &f.Signed
+	d := fleet.DigestOf(content)
+	v.blobs[d] = content
+	return &fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: d, Size: int64(len(content))}}
 }
 
-func digest(t *testing.T, s *fleet.SignedRelease) fleet.Digest {
-	t.Helper()
-	r, err := release.ParseStatement(*s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r.Digest
+// withdraw removes a release from the list and signs the list.
+func (v *vendor) withdraw(r *fleet.RulesRelease) {
+	v.t.Helper()
+	v.change(v.list.WithdrawRules(r.Version, v.expires))
+	v.change(v.list.Sign(v.keys[0]))
 }
 
+// manifest returns a manifest of b and the current release list.
 func (v *vendor) manifest(generation uint64, b fleet.ManagedBundle) fleet.SignedManifest {
 	v.t.Helper()
+	b.Metadata = fleet.DigestOf(v.list.OfflineMetadata())
+	v.blobs[b.Metadata] = v.list.OfflineMetadata()
 	raw, err := json.Marshal(b)
 	if err != nil {
 		v.t.Fatal(err)
@@ -84,14 +102,10 @@ func (v *vendor) open(dir string) edge {
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	trust, err := release.ParseTrust([]string{release.EncodePublicKey(v.keys[0]), release.EncodePublicKey(v.keys[1])}, 1)
-	if err != nil {
-		v.t.Fatal(err)
-	}
 	table := &sni.Table{}
 	s, err := state.Open(state.Options{
 		Dir: dir, Node: node, Group: group, ManifestKeys: []ed25519.PublicKey{v.key.Public().(ed25519.PublicKey)},
-		HPKEPrivate: v.priv, Certificates: table, Releases: trust, Managed: engine, Telemetry: observability.Discard(),
+		HPKEPrivate: v.priv, Certificates: table, UpdatesRoot: v.root, Managed: engine, Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		v.t.Fatal(err)
@@ -126,7 +140,7 @@ func TestManaged_RunsAssignedRelease(t *testing.T) {
 		{"group release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
 		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Canary: two}},
 		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Canary: two}},
-		{"canary release withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{digest(t, two)}}},
+		{"canary release withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{two.Digest}}},
 	} {
 		generation := e.Snapshot().Versions[fleet.ManifestManaged].Generation + 1
 		reports := v.apply(e, nil, v.manifest(generation, step.bundle))
@@ -146,37 +160,113 @@ func TestManaged_RunsAssignedRelease(t *testing.T) {
 	}
 }
 
-func TestManaged_RejectsUntrustedRelease(t *testing.T) {
-	v := newVendor(t)
-	good, untrusted := v.release("1.0.0", "xyzzy", v.keys[0]), newVendor(t)
-	untrusted.keys[0] = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	withdrawn := v.release("1.1.0", "plugh", v.keys[0])
-	corrupt := v.release("1.2.0", "corrupt", v.keys[0])
-	v.blobs[digest(t, corrupt)] = []byte("other rules")
-	changed := *v.release("1.3.0", "changed", v.keys[0])
-	changed.Statement = []byte(strings.Replace(string(changed.Statement), "1.3.0", "1.4.0", 1))
-	blind := v.release("1.5.0", "blind", v.keys[0])
+// The attacker has the manifest key and every release list that was ever signed.
+func TestManaged_CompromisedControlPlane(t *testing.T) {
 	for name, test := range map[string]struct {
-		bundle     fleet.ManagedBundle
+		attack     func(v *vendor, withdrawn *fleet.RulesRelease, old release.Repository) fleet.ManagedBundle
 		wantReason string
 	}{
-		"unsigned":                 {fleet.ManagedBundle{Release: v.release("2.0.0", "a")}, "signed by 0"},
-		"signed by an unknown key": {fleet.ManagedBundle{Release: v.release("2.0.0", "b", untrusted.keys[0])}, "signed by 0"},
-		"modified statement":       {fleet.ManagedBundle{Release: &changed}, "signed by 0"},
-		"withdrawn":                {fleet.ManagedBundle{Release: withdrawn, Withdrawn: []fleet.Digest{digest(t, withdrawn)}}, "withdrawn"},
+		"unsigned list": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+			return fleet.ManagedBundle{Release: v.release("2.0.0", "a")}
+		}, "too few authorized signatures"},
+		"list signed by an unknown key": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+			key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+			public := []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}
+			v.change(release.NewRepository(release.Roles{Root: public, Targets: public, Threshold: 1, Online: public}, v.expires))
+			return fleet.ManagedBundle{Release: v.release("2.0.0", "b", key)}
+		}, "too few authorized signatures"},
+		"modified version": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+			r := v.release("1.3.0", "changed", v.keys[0])
+			r.Version = "1.4.0"
+			return fleet.ManagedBundle{Release: r}
+		}, "never signed"},
+		"withdrawn by an operator": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+			r := v.release("1.3.0", "other", v.keys[0])
+			return fleet.ManagedBundle{Release: r, Withdrawn: []fleet.Digest{r.Digest}}
+		}, "withdrawn"},
+		"withdrawn by the signers": {func(_ *vendor, withdrawn *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+			return fleet.ManagedBundle{Release: withdrawn}
+		}, "withdrawn"},
+		"list from before the withdrawal": {func(v *vendor, withdrawn *fleet.RulesRelease, old release.Repository) fleet.ManagedBundle {
+			v.list = old
+			return fleet.ManagedBundle{Release: withdrawn}
+		}, "withdrawn"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := v.open(t.TempDir())
-			v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: good}))
-			reports := v.apply(e, nil, v.manifest(2, test.bundle))
+			v, dir := newVendor(t), t.TempDir()
+			good, withdrawn := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.1.0", "plugh", v.keys[0])
+			e, old := v.open(dir), v.list
+			v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: withdrawn}))
+			v.withdraw(withdrawn)
+			v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: good}))
+			e = v.open(dir) // the withdrawal must survive a restart
+			reports := v.apply(e, nil, v.manifest(3, test.attack(v, withdrawn, old)))
 			if len(reports) != 1 || !strings.Contains(reports[0].Reason, test.wantReason) {
-				t.Errorf("%+v", reports)
+				t.Errorf("got %+v, want a rejection with %q", reports, test.wantReason)
 			}
-			if version, found := inspect(t, e, "xyzzy"); version != "1.0.0" || !found {
-				t.Errorf("version %s, found %t", version, found)
+			for when, e := range map[string]edge{"after the attack": e, "after a restart": v.open(dir)} {
+				if version, found := inspect(t, e, "xyzzy"); version != "1.0.0" || !found {
+					t.Errorf("%s: version %s, found %t", when, version, found)
+				}
 			}
 		})
 	}
+}
+
+func TestManaged_KeepsWithdrawalFromRejectedManifest(t *testing.T) {
+	v, dir := newVendor(t), t.TempDir()
+	r := v.release("1.0.0", "xyzzy", v.keys[0])
+	old := v.list
+	v.withdraw(r)
+	v.apply(v.open(dir), nil, v.manifest(1, fleet.ManagedBundle{Release: r}))
+	v.list = old
+	if reports := v.apply(v.open(dir), nil, v.manifest(2, fleet.ManagedBundle{Release: r})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
+		t.Errorf("got %+v, want a rejection", reports)
+	}
+}
+
+func TestManaged_ExpiredMetadata(t *testing.T) {
+	v, dir := newVendor(t), t.TempDir()
+	e := v.open(dir)
+	e.DisableInlining()
+	one, two := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.1.0", "plugh", v.keys[0])
+	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: one}))
+	v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: two}))
+	v.expires = time.Now().Add(-time.Hour)
+	three := v.release("1.2.0", "other", v.keys[0])
+	if reports := v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: three})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "expired") {
+		t.Errorf("new release: got %+v, want a rejection", reports)
+	}
+	e = v.open(dir)
+	e.DisableInlining()
+	if version, found := inspect(t, e, "plugh"); version != "1.1.0" || !found {
+		t.Errorf("after an offline restart: version %s, found %t", version, found)
+	}
+	v.apply(e, nil, v.manifest(4, fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{two.Digest}}))
+	if version, _ := inspect(t, e, "xyzzy"); version != "1.0.0" {
+		t.Errorf("after a withdrawal: version %s, want 1.0.0", version)
+	}
+
+	// Without the trusted metadata, the expired metadata of the stored manifest is verified again.
+	files, err := filepath.Glob(filepath.Join(dir, "blobs", "*"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	removed := 0
+	for _, path := range files {
+		if b, _ := os.ReadFile(path); strings.Contains(string(b), `"initial_root"`) && os.Remove(path) == nil {
+			removed++
+		}
+	}
+	if version, _ := inspect(t, v.open(dir), "xyzzy"); version != "1.0.0" || removed == 0 {
+		t.Errorf("after removing %d files: version %s, want 1.0.0", removed, version)
+	}
+}
+
+func TestManaged_NeverLoadsCorruptOrWithdrawnContent(t *testing.T) {
+	v := newVendor(t)
+	good, corrupt, blind := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.2.0", "corrupt", v.keys[0]), v.release("1.5.0", "blind", v.keys[0])
+	v.blobs[corrupt.Digest] = []byte("other rules")
 	e := v.open(t.TempDir())
 	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: good}))
 	// Content with the wrong digest is retried and never loaded.
@@ -187,7 +277,7 @@ func TestManaged_RejectsUntrustedRelease(t *testing.T) {
 		t.Errorf("version %s, want 1.0.0", version)
 	}
 	// A later manifest cannot reinstate a withdrawn release.
-	v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: good, Withdrawn: []fleet.Digest{digest(t, blind)}}))
+	v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: good, Withdrawn: []fleet.Digest{blind.Digest}}))
 	if reports := v.apply(e, nil, v.manifest(4, fleet.ManagedBundle{Release: blind})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
 		t.Errorf("%+v", reports)
 	}
@@ -201,10 +291,10 @@ func TestManaged_FallsBackOnCorruptRelease(t *testing.T) {
 	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: one}))
 	v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: two}))
 	for _, step := range []struct {
-		corrupt *fleet.SignedRelease
+		corrupt *fleet.RulesRelease
 		want    string
 	}{{two, "1.0.0"}, {one, fleet.BuiltIn}} {
-		if err := os.WriteFile(filepath.Join(dir, "blobs", digest(t, step.corrupt).Hex()), []byte("SecRuleEngine Off"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, "blobs", step.corrupt.Digest.Hex()), []byte("SecRuleEngine Off"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if version, _ := inspect(t, v.open(dir), "xyzzy"); version != step.want {

@@ -37,6 +37,7 @@ func (s *Store) restore() {
 		}
 	}
 	s.restoreAnchors(ctx, records)
+	s.restoreTrust(ctx, records)
 	for _, kind := range fleet.ManifestKinds {
 		s.restoreKind(ctx, kind, candidates(records, kind), storedSubstitutes(records, kind))
 	}
@@ -71,7 +72,7 @@ func storedSubstitutes(records []record, kind fleet.ManifestKind) map[fleet.Tena
 
 // restoreKind serves the first candidate that loads and retains the next as the fallback.
 func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, substitutes map[fleet.TenantID]fleet.Digest) {
-	l := loader{options: s.options, keys: s.keys, substitutes: substitutes, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn}
+	l := loader{options: s.options, keys: s.keys, substitutes: substitutes, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn, trust: &s.trust}
 	var loadErr error
 	for _, signed := range list {
 		h, err := s.verifyStored(signed, kind)

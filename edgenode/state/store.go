@@ -23,7 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Options configures a Store. All fields are required except OwnAddresses, HasGeoData, Releases and Managed.
+// Options configures a Store. All fields are required except OwnAddresses, HasGeoData, UpdatesRoot and Managed.
 type Options struct {
 	// Dir is the state directory. The store must be its only writer.
 	Dir string
@@ -45,11 +45,11 @@ type Options struct {
 	OwnAddresses []netip.Addr
 	// HasGeoData reports that the node has geo databases, which some IP list entries require.
 	HasGeoData bool
-	// Releases verifies managed rules releases, and Managed compiles them. Without them the node uses the built-in
-	// rules.
-	Releases  release.Trust
-	Managed   ManagedLoader
-	Telemetry *observability.Telemetry
+	// UpdatesRoot is the TUF root metadata that verifies managed rules releases, and Managed compiles them. Without
+	// them the node uses the built-in rules.
+	UpdatesRoot []byte
+	Managed     ManagedLoader
+	Telemetry   *observability.Telemetry
 }
 
 func (o Options) validate() error {
@@ -93,6 +93,9 @@ type Store struct {
 	applyCount uint64
 	// withdrawn contains the digests of releases that any manifest marked as withdrawn.
 	withdrawn map[fleet.Digest]bool
+	// trust is the newest verified TUF metadata, and trustBlob is the blob that stores it.
+	trust     release.RulesTrust
+	trustBlob fleet.Digest
 }
 
 // Open loads and publishes the last-known-good state. If that is corrupt, it uses the previous manifests or their
@@ -154,6 +157,9 @@ func (s *Store) report(h manifest.Manifest, reason string) fleet.ManifestReport 
 
 // neededBlobs yields the blobs needed after a restart, possibly with duplicates.
 func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
+	if s.trustBlob != "" && !yield(s.trustBlob) {
+		return
+	}
 	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
 			for _, digests := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.substitutes), slices.Values(t.extraBlobs), slices.Values(t.rollbackBlobs)} {
@@ -188,7 +194,7 @@ func (s *Store) checkAudience(h manifest.Manifest) error {
 
 // record returns the state to persist.
 func (s *Store) record() record {
-	r := record{Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements()}
+	r := record{Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements(), Trust: s.trustBlob}
 	for _, kind := range slices.Sorted(slices.Values(fleet.ManifestKinds)) {
 		t := s.current[kind]
 		if t == nil {

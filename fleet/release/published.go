@@ -16,12 +16,14 @@ import (
 // PublishedID is the ID of the singleton Published record.
 const PublishedID = "node"
 
-// Published is the control plane's record of binary releases: the signed repository and its publication status.
+// Published is the control plane's record of releases: the signed repository and its publication status.
 type Published struct {
 	// ID is always "node".
 	ID string `json:"id"`
 	// Repository is the offline-signed TUF repository.
 	Repository Repository `json:"repository"`
+	// Metadata is the digest of [Repository.OfflineMetadata], the blob that workers receive.
+	Metadata fleet.Digest `json:"metadata,omitempty"`
 	// Online is the snapshot and timestamp metadata signed by the control plane.
 	Online OnlineMetadata `json:"online"`
 	// Available is the list of versions whose files are stored on a majority of members.
@@ -30,6 +32,11 @@ type Published struct {
 	EndOfLife map[string]time.Time `json:"end_of_life,omitempty"`
 	// Promotions is the ring promotion by version. Other versions are available only to ring 0.
 	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
+	// Rules is the list of managed rules releases in the repository, newest first.
+	Rules []fleet.PublishedRules `json:"rules,omitempty"`
+	// Withdrawals is the set of managed rules that operators withdrew, by content digest. A withdrawal is permanent
+	// and applies to every version with that content.
+	Withdrawals map[fleet.Digest]fleet.Withdrawal `json:"withdrawals,omitempty"`
 	fleet.Meta
 }
 
@@ -46,7 +53,8 @@ func (p Published) Next(r Repository, keys []ed25519.PrivateKey, now time.Time, 
 		}
 	}
 	previous := p.Repository
-	p.ID, p.Repository = PublishedID, r
+	p.ID, p.Repository, p.Rules = PublishedID, r, p.nextRules(l.Rules, now)
+	p.Metadata = fleet.DigestOf(r.OfflineMetadata())
 	if p.Online, err = r.SignOnline(p.Online, keys, now); err != nil {
 		return p, err
 	}
@@ -105,6 +113,8 @@ type Summary struct {
 	Online int64 `json:"online"`
 	// Releases is the list of published versions, newest first.
 	Releases []string `json:"releases"`
+	// Rules is the list of published managed rules versions, newest first.
+	Rules []string `json:"rules,omitempty"`
 	// Available is the list of versions whose files are stored on a majority of members.
 	Available []string `json:"available,omitempty"`
 	// EndOfLife is the end-of-support time by version, for dates announced after signing.
@@ -117,7 +127,11 @@ type Summary struct {
 // Summary returns the summary of p.
 func (p Published) Summary() Summary {
 	versions := slices.SortedFunc(maps.Keys(p.Repository.Descriptors), func(a, b string) int { return fleet.CompareVersions(b, a) })
-	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Available: p.Available, EndOfLife: p.EndOfLife, Promotions: p.Promotions, Meta: p.Meta}
+	var rules []string
+	for _, r := range p.Rules {
+		rules = append(rules, r.Version)
+	}
+	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Rules: rules, Available: p.Available, EndOfLife: p.EndOfLife, Promotions: p.Promotions, Meta: p.Meta}
 }
 
 // Release returns a listed release and the digest of its descriptor.
@@ -142,4 +156,21 @@ func (p Published) Releases() []fleet.NodeRelease {
 	}
 	slices.SortFunc(out, func(a, b fleet.NodeRelease) int { return fleet.CompareVersions(b.Version, a.Version) })
 	return out
+}
+
+// Contents returns the distinct files of the listed binary releases and managed rules.
+func (p Published) Contents() []fleet.Content {
+	var out []fleet.Content
+	for _, r := range p.Rules {
+		out = append(out, r.Content)
+	}
+	for _, n := range p.Releases() {
+		out = append(out, n.Contents()...)
+	}
+	seen := map[fleet.Digest]bool{}
+	return slices.DeleteFunc(out, func(c fleet.Content) bool {
+		duplicate := seen[c.Digest]
+		seen[c.Digest] = true
+		return duplicate
+	})
 }

@@ -1,8 +1,11 @@
-// Package release distributes binary releases and patch plans with The Update Framework (TUF, theupdateframework.io).
+// Package release distributes binaries, managed rules and patch plans with The Update Framework (TUF,
+// theupdateframework.io).
 //
 // Signers maintain a [Repository] offline. It contains the root metadata, which authorizes keys, and the targets
-// metadata, which lists release descriptors and patch plans. A descriptor refers to its binaries by digest. The control
-// plane adds snapshot and timestamp metadata with an online key, and each node verifies everything with a [Client].
+// metadata, which lists release descriptors, managed rules and patch plans. A descriptor refers to its binaries by
+// digest. The control plane adds snapshot and timestamp metadata with an online key. On a node, the supervisor verifies
+// binaries and patch plans with a [Client], and the worker verifies managed rules with a [RulesTrust]. Both start from
+// the same root metadata.
 //
 // A compromised control plane can withhold updates until the offline metadata expires. It cannot make a node run an
 // unsigned release, or a release that the node knows to be withdrawn.
@@ -18,6 +21,7 @@ import (
 	"github.com/theupdateframework/go-tuf/v2/metadata"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // Limits on metadata that nodes and members read. MaxMetadata and MaxTargetBytes are in bytes.
@@ -25,7 +29,7 @@ const (
 	MaxMetadata    = 1 << 20
 	MaxTargetBytes = 64 << 10
 	MaxRoots       = 256
-	MaxPublished   = 512 // releases and patch plans
+	MaxPublished   = 512 // binary releases, managed rules and patch plans
 )
 
 // TimestampName is the name of the timestamp metadata, which refers to the latest snapshot. The other metadata files
@@ -51,6 +55,24 @@ func ParsePublicKey(text string) (ed25519.PublicKey, error) {
 		return nil, fleet.Invalid("key", "%.64q is not a public key: use the output of 'fleetctl release key new' or 'fleetctl release key online'", text)
 	}
 	return b, nil
+}
+
+// EncodePublicKey returns the public key of key in the format of ParsePublicKey.
+func EncodePublicKey(key ed25519.PrivateKey) string {
+	pub, _ := key.Public().(ed25519.PublicKey)
+	return base64.StdEncoding.EncodeToString(pub)
+}
+
+// EncodePrivateKey encodes a signer's key as PKCS #8 PEM.
+func EncodePrivateKey(key ed25519.PrivateKey) ([]byte, error) { return manifest.EncodeRecoveryKey(key) }
+
+// ParsePrivateKey parses the output of EncodePrivateKey.
+func ParsePrivateKey(b []byte) (ed25519.PrivateKey, error) {
+	key, err := manifest.ParseRecoveryKey(b, nil)
+	if err != nil {
+		return nil, fleet.Invalid("key", "invalid release key: use a file written by 'fleetctl release key new'")
+	}
+	return key, nil
 }
 
 // parseMetadata parses a metadata file without verifying its signatures.

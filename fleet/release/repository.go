@@ -24,7 +24,7 @@ type Repository struct {
 	// Roots is the list of all versions of the root metadata, oldest first. Nodes follow it from their trusted root to
 	// the latest.
 	Roots [][]byte `json:"roots"`
-	// Targets is the targets metadata, which lists the releases and patch plans.
+	// Targets is the targets metadata, which lists the binary releases, managed rules and patch plans.
 	Targets []byte `json:"targets"`
 	// Descriptors is the exact signed descriptor of each listed release, by version.
 	Descriptors map[string][]byte `json:"manifests,omitempty"`
@@ -244,8 +244,9 @@ type Listing struct {
 	// Root and Version are the versions of the root and targets metadata. Expires is the earlier of their expiry times.
 	Root, Version int64
 	Expires       time.Time
-	// Releases is sorted newest first. Plans is sorted by name.
+	// Releases and Rules are sorted newest first. Plans is sorted by name.
 	Releases []fleet.NodeRelease
+	Rules    []fleet.RulesRelease
 	Plans    []fleet.PatchPlan
 	Roles    Roles
 }
@@ -278,7 +279,10 @@ func (r Repository) Check(now time.Time) (l Listing, err error) {
 	if l.Roles, err = rolesOf(set.Root.Signed); err != nil {
 		return l, err
 	}
-	if l.Releases, err = r.verifyReleases(t.Signed); err != nil {
+	if l.Rules, err = listedRules(t.Signed); err != nil {
+		return l, err
+	}
+	if l.Releases, err = r.verifyReleases(t.Signed, len(l.Rules)); err != nil {
 		return l, err
 	}
 	l.Plans, err = r.verifyPlans(t.Signed)
@@ -311,9 +315,10 @@ func (r Repository) verifyRoots(now time.Time) (*trustedmetadata.TrustedMetadata
 	return set, nil
 }
 
-// verifyReleases verifies all release descriptors against the targets.
-func (r Repository) verifyReleases(t metadata.TargetsType) ([]fleet.NodeRelease, error) {
-	if present := len(r.Descriptors) + len(r.Plans); len(t.Targets) != present || present > MaxPublished || t.Delegations != nil {
+// verifyReleases verifies all release descriptors against the targets. rules is the number of managed rules
+// releases, which have no file in r.
+func (r Repository) verifyReleases(t metadata.TargetsType, rules int) ([]fleet.NodeRelease, error) {
+	if present := len(r.Descriptors) + len(r.Plans) + rules; len(t.Targets) != present || present > MaxPublished || t.Delegations != nil {
 		return nil, fleet.Invalid("manifests", "%d releases and patch plans are signed, and %d are present: the counts must match and be at most %d, without delegations", len(t.Targets), present, MaxPublished)
 	}
 	out := make([]fleet.NodeRelease, 0, len(r.Descriptors))
@@ -444,6 +449,15 @@ func (r Repository) Roles() (roles Roles, err error) {
 		return roles, err
 	}
 	return rolesOf(root.Signed)
+}
+
+// Contents returns the distinct files that the binary releases and managed rules of r refer to. They are stored and
+// transferred separately from the metadata.
+func (r Repository) Contents() ([]fleet.Content, error) {
+	rules, err := r.Rules()
+	p := Published{Repository: r}
+	p.Rules = p.nextRules(rules, time.Time{})
+	return p.Contents(), err
 }
 
 // Root returns the latest root metadata, the trust anchor for new nodes.

@@ -1,187 +1,217 @@
 package release
 
 import (
-	"bytes"
-	"compress/gzip"
-	"crypto/ed25519"
-	"encoding/base64"
+	"encoding/hex"
 	"encoding/json"
-	"fmt"
-	"io"
+	"maps"
 	"slices"
+	"strings"
+	"time"
+
+	"github.com/theupdateframework/go-tuf/v2/metadata"
+	"github.com/theupdateframework/go-tuf/v2/metadata/trustedmetadata"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-const (
-	// statementContext is the domain separation prefix for release signatures.
-	statementContext = "edgefleet release v1\x00"
-	// Maximum size of a statement in bytes, and maximum number of signatures.
-	maxStatement  = 16 << 10
-	maxSignatures = 16
-)
+const rulesPrefix = "rules/"
 
-// File is the distributable form of a release.
-type File struct {
-	// Signed is the release statement with its signatures.
-	Signed fleet.SignedRelease `json:"signed"`
-	// Packed is the gzip-compressed content. The digest in the statement covers the uncompressed content.
-	Packed []byte `json:"content"`
+// RulesName returns the TUF target name of a managed rules release. The target is the rules file itself.
+func RulesName(version string) string { return rulesPrefix + version + ".json" }
+
+// AddRules adds a managed rules release to the targets. Listed releases are immutable.
+func (r Repository) AddRules(version string, content []byte, expires time.Time) (Repository, error) {
+	added := fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))}}
+	if err := added.Validate(); err != nil {
+		return r, err
+	}
+	listed, err := r.Rules()
+	switch {
+	case err != nil || slices.Contains(listed, added):
+		return r, err
+	case slices.ContainsFunc(listed, func(o fleet.RulesRelease) bool { return o.Version == version }):
+		return r, fleet.NewError(fleet.ErrConflict, "version", "managed rules %s are already listed with different content: choose a new version", version)
+	}
+	return r.addTarget(RulesName(version), content, expires)
 }
 
-// NewFile returns an unsigned release file for content.
-func NewFile(kind fleet.ReleaseKind, version string, content []byte) (File, error) {
-	r := fleet.Release{Kind: kind, Version: version, Digest: fleet.DigestOf(content), Size: int64(len(content))}
-	if err := r.Validate(); err != nil {
-		return File{}, err
-	}
-	statement, err := json.Marshal(r)
-	if err != nil {
-		return File{}, fmt.Errorf("encode release statement: %w", err)
-	}
-	return Pack(fleet.SignedRelease{Statement: statement}, content)
-}
-
-// Pack returns the file for a release statement and its content.
-func Pack(s fleet.SignedRelease, content []byte) (File, error) {
-	var packed bytes.Buffer
-	w, err := gzip.NewWriterLevel(&packed, gzip.BestCompression)
-	if err == nil {
-		_, err = w.Write(content)
-	}
-	if err == nil {
-		err = w.Close()
-	}
-	if err != nil {
-		return File{}, fmt.Errorf("pack release: %w", err)
-	}
-	return File{Signed: s, Packed: packed.Bytes()}, nil
-}
-
-// ParseFile decodes a release file.
-func ParseFile(b []byte) (File, error) {
-	var f File
-	if err := fleet.DecodeStrict(b, &f); err != nil {
-		return File{}, fmt.Errorf("read release: %w", err)
-	}
-	return f, nil
-}
-
-// Open returns the release and its decompressed content after checking the digest. It does not verify signatures.
-func (f File) Open() (fleet.Release, []byte, error) {
-	r, err := ParseStatement(f.Signed)
-	if err != nil {
-		return r, nil, err
-	}
-	unpacked, err := gzip.NewReader(bytes.NewReader(f.Packed))
-	if err != nil {
-		return r, nil, fleet.Invalid("content", "the content of release %s is not valid gzip: %v", r.Version, err)
-	}
-	content, err := io.ReadAll(io.LimitReader(unpacked, r.Size+1))
-	if err != nil {
-		return r, nil, fleet.Invalid("content", "the content of release %s is corrupt: %v", r.Version, err)
-	}
-	return r, content, VerifyContent(r, content)
-}
-
-// VerifyContent returns ErrCorrupt unless content has the digest and size of r.
-func VerifyContent(r fleet.Release, content []byte) error {
-	if got := fleet.DigestOf(content); got != r.Digest || int64(len(content)) != r.Size {
-		return fleet.NewError(fleet.ErrCorrupt, "content", "the content of release %s has the digest %s, but the statement specifies %s", r.Version, got.Short(), r.Digest.Short())
-	}
-	return nil
-}
-
-// ParseStatement decodes and validates the statement in s without verifying its signatures.
-func ParseStatement(s fleet.SignedRelease) (fleet.Release, error) {
-	if len(s.Statement) > maxStatement || len(s.Signatures) > maxSignatures {
-		return fleet.Release{}, fleet.NewError(fleet.ErrTooLarge, "release", "the statement has %d bytes and %d signatures; the limits are %d and %d", len(s.Statement), len(s.Signatures), maxStatement, maxSignatures)
-	}
-	var r fleet.Release
-	if err := fleet.DecodeStrict(s.Statement, &r); err != nil {
-		return r, fmt.Errorf("read release: %w", err)
-	}
-	if r.Size > fleet.MaxBundleBytes {
-		return r, fleet.NewError(fleet.ErrTooLarge, "size", "release %s has %d bytes; the limit is %d", r.Version, r.Size, fleet.MaxBundleBytes)
-	}
-	return r, r.Validate()
-}
-
-// Sign returns s with the signature of key added. It is idempotent.
-func Sign(s fleet.SignedRelease, key ed25519.PrivateKey) fleet.SignedRelease {
-	pub, _ := key.Public().(ed25519.PublicKey)
-	id := manifest.KeyID(pub)
-	others := slices.DeleteFunc(slices.Clone(s.Signatures), func(o fleet.ReleaseSignature) bool { return o.KeyID == id })
-	s.Signatures = append(others, fleet.ReleaseSignature{KeyID: id, Signature: ed25519.Sign(key, signedBytes(s))})
-	return s
-}
-
-func signedBytes(s fleet.SignedRelease) []byte {
-	return append([]byte(statementContext), s.Statement...)
-}
-
-// Trust is a signing policy: a release needs signatures from Threshold of Keys.
-type Trust struct {
-	Keys      []ed25519.PublicKey
-	Threshold int
-}
-
-// ParseTrust parses base64-encoded public keys from a configuration file. A threshold of 0 means 1.
-func ParseTrust(keys []string, threshold int) (Trust, error) {
-	t := Trust{Threshold: max(1, threshold)}
-	for _, text := range keys {
-		k, err := base64.StdEncoding.DecodeString(text)
-		if err != nil || len(k) != ed25519.PublicKeySize {
-			return Trust{}, fleet.Invalid("release_keys", "%q is not a public release key: use the output of 'fleetctl ruleset key'", text)
+// WithdrawRules removes a managed rules release from the targets, so nodes no longer load it.
+func (r Repository) WithdrawRules(version string, expires time.Time) (Repository, error) {
+	return r.editTargets(expires, func(t *metadata.TargetsType) error {
+		if _, listed := t.Targets[RulesName(version)]; !listed {
+			return fleet.NewError(fleet.ErrNotFound, "version", "managed rules %.40s are not listed", version)
 		}
-		if !slices.ContainsFunc(t.Keys, func(o ed25519.PublicKey) bool { return o.Equal(ed25519.PublicKey(k)) }) {
-			t.Keys = append(t.Keys, k)
+		delete(t.Targets, RulesName(version))
+		return nil
+	})
+}
+
+// Rules returns the listed managed rules releases, newest first. It does not verify signatures.
+func (r Repository) Rules() ([]fleet.RulesRelease, error) {
+	t, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", r.Targets)
+	if err != nil {
+		return nil, err
+	}
+	return listedRules(t.Signed)
+}
+
+// listedRules returns the managed rules releases in t, newest first.
+func listedRules(t metadata.TargetsType) ([]fleet.RulesRelease, error) {
+	var out []fleet.RulesRelease
+	for name, file := range t.Targets {
+		version, ok := strings.CutPrefix(strings.TrimSuffix(name, ".json"), rulesPrefix)
+		if !ok || file == nil || name != RulesName(version) {
+			continue
+		}
+		digest := fleet.Digest("sha256:" + hex.EncodeToString(file.Hashes["sha256"]))
+		r := fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: digest, Size: file.Length}}
+		if err := r.Validate(); err != nil {
+			return nil, err
+		}
+		out = append(out, r)
+	}
+	slices.SortFunc(out, func(a, b fleet.RulesRelease) int { return fleet.CompareVersions(b.Version, a.Version) })
+	return out, nil
+}
+
+// nextRules returns the records of the listed releases. Releases that are already published keep their status.
+func (p Published) nextRules(listed []fleet.RulesRelease, now time.Time) (out []fleet.PublishedRules) {
+	for _, r := range listed {
+		record, _ := p.RulesRelease(r.Version)
+		if record.RulesRelease != r {
+			record = fleet.PublishedRules{RulesRelease: r, PublishedAt: now.UTC()}
+		}
+		out = append(out, record)
+	}
+	return out
+}
+
+// RulesRelease returns a listed managed rules release, even if an operator withdrew it.
+func (p Published) RulesRelease(version string) (fleet.PublishedRules, bool) {
+	i := slices.IndexFunc(p.Rules, func(r fleet.PublishedRules) bool { return r.Version == version })
+	if i < 0 {
+		return fleet.PublishedRules{}, false
+	}
+	return p.Rules[i], true
+}
+
+// DeployableRules returns a managed rules release, or nil if it is not listed or an operator withdrew it.
+func (p Published) DeployableRules(version string) *fleet.RulesRelease {
+	r, listed := p.RulesRelease(version)
+	if _, withdrawn := p.Withdrawals[r.Digest]; !listed || withdrawn {
+		return nil
+	}
+	return &r.RulesRelease
+}
+
+// WithWithdrawal returns p with an operator's withdrawal of the managed rules that have digest d.
+func (p Published) WithWithdrawal(d fleet.Digest, w fleet.Withdrawal) Published {
+	p.Withdrawals = maps.Collect(maps.All(p.Withdrawals))
+	p.Withdrawals[d] = w
+	return p
+}
+
+// OfflineMetadata returns the encoded root and targets metadata of r, the input of [RulesTrust.Update].
+func (r Repository) OfflineMetadata() []byte {
+	b, _ := json.Marshal(Repository{Roots: r.Roots, Targets: r.Targets}) //nolint:errchkjson // bytes always encode
+	return b
+}
+
+// RulesTrust is the TUF metadata that a worker trusts. It is an immutable value that the worker persists with its
+// last-known-good state.
+//
+// It needs no snapshot or timestamp metadata. Those only attest which list the control plane considers current, and
+// the signed manifest that delivers the list does the same.
+type RulesTrust struct {
+	// InitialRoot is the digest of the root metadata that the node is configured with.
+	InitialRoot fleet.Digest `json:"initial_root"`
+	// Root and Targets are the newest verified metadata.
+	Root    []byte `json:"root"`
+	Targets []byte `json:"targets,omitempty"`
+	// Accepted lists the releases that were accepted before the metadata expired.
+	Accepted []fleet.RulesRelease `json:"accepted,omitempty"`
+}
+
+// NewRulesTrust returns the trust of a node that has only its configured root metadata. If root is empty, no release is
+// ever accepted.
+func NewRulesTrust(root []byte) RulesTrust {
+	return RulesTrust{InitialRoot: fleet.DigestOf(root), Root: root}
+}
+
+// Update returns t advanced to the output of [Repository.OfflineMetadata], which comes from an untrusted source.
+// Metadata that is not newer than t is ignored, so a withdrawal or a key revocation is permanent. The result is valid
+// even with an error: it includes the roots that were verified up to that point.
+func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
+	defer recoverAsError("metadata", &err)
+	next = t
+	if len(t.Root) == 0 {
+		return next, fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot load managed rules releases: updates_root_file is not set or not readable")
+	}
+	var r Repository
+	if err := fleet.DecodeStrict(offered, &r); err != nil {
+		return next, err
+	}
+	set, err := trustedmetadata.New(t.Root)
+	if err != nil {
+		return next, rejectionError("the initial root", err)
+	}
+	for v := set.Root.Signed.Version; v < int64(min(len(r.Roots), MaxRoots)); v++ {
+		if _, err := set.UpdateRoot(r.Roots[v]); err != nil {
+			return next, rejectionError(RootName(v+1), err)
+		}
+		next.Root = r.Roots[v]
+	}
+	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", r.Targets)
+	if err != nil {
+		return next, err
+	}
+	if err := set.Root.VerifyDelegate(metadata.TARGETS, targets); err != nil {
+		return next, rejectionError("targets.json", err)
+	}
+	if t.Targets != nil {
+		trusted, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", t.Targets)
+		if err != nil || targets.Signed.Version <= trusted.Signed.Version {
+			return next, err
 		}
 	}
-	if len(keys) > 0 && t.Threshold > len(t.Keys) || threshold < 0 {
-		return Trust{}, fleet.Invalid("release_threshold", "the threshold is %d signatures, but there are %d keys", threshold, len(t.Keys))
+	listed, err := listedRules(targets.Signed)
+	if err != nil {
+		return next, err
 	}
+	next.Targets = r.Targets
+	next.Accepted = slices.DeleteFunc(slices.Clone(t.Accepted), func(r fleet.RulesRelease) bool { return !slices.Contains(listed, r) })
+	return next, nil
+}
+
+// Accept returns t with r recorded as accepted. It returns fleet.ErrDenied if r was never signed or was withdrawn. A
+// new release also requires metadata that has not expired at now. A release that was accepted before does not, so a
+// node can always roll back.
+func (t RulesTrust) Accept(r fleet.RulesRelease, now time.Time) (RulesTrust, error) {
+	if slices.Contains(t.Accepted, r) {
+		return t, nil
+	}
+	if t.Targets == nil {
+		return t, fleet.NewError(fleet.ErrDenied, "release", "this node has no trusted release metadata yet")
+	}
+	root, err := parseMetadata(metadata.Root(time.Time{}), "root.json", t.Root)
+	if err != nil {
+		return t, err
+	}
+	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", t.Targets)
+	if err != nil {
+		return t, err
+	}
+	listed, err := listedRules(targets.Signed)
+	switch {
+	case err != nil:
+		return t, err
+	case !slices.Contains(listed, r):
+		return t, fleet.NewError(fleet.ErrDenied, "release", "managed rules %.40s are not listed: they were withdrawn or never signed", r.Version)
+	case root.Signed.IsExpired(now):
+		return t, expiredError(RootName(root.Signed.Version), root.Signed.Expires)
+	case targets.Signed.IsExpired(now):
+		return t, expiredError("targets.json", targets.Signed.Expires)
+	}
+	t.Accepted = append(slices.Clone(t.Accepted), r)
 	return t, nil
-}
-
-// Verify returns the release in s, or ErrDenied if too few trusted keys signed it.
-func (t Trust) Verify(s fleet.SignedRelease) (fleet.Release, error) {
-	if len(t.Keys) == 0 {
-		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "no release keys are trusted: set release_keys in the configuration file")
-	}
-	r, err := ParseStatement(s)
-	if err != nil {
-		return fleet.Release{}, err
-	}
-	signed := 0
-	for _, k := range t.Keys {
-		if slices.ContainsFunc(s.Signatures, func(x fleet.ReleaseSignature) bool {
-			return x.KeyID == manifest.KeyID(k) && ed25519.Verify(k, signedBytes(s), x.Signature)
-		}) {
-			signed++
-		}
-	}
-	if signed < t.Threshold {
-		return fleet.Release{}, fleet.NewError(fleet.ErrDenied, "release", "release %s is signed by %d of the trusted keys; %d are needed", r.Version, signed, t.Threshold)
-	}
-	return r, nil
-}
-
-// EncodePrivateKey encodes a release key as PKCS #8 PEM.
-func EncodePrivateKey(key ed25519.PrivateKey) ([]byte, error) { return manifest.EncodeRecoveryKey(key) }
-
-// ParsePrivateKey parses the output of EncodePrivateKey.
-func ParsePrivateKey(b []byte) (ed25519.PrivateKey, error) {
-	key, err := manifest.ParseRecoveryKey(b, nil)
-	if err != nil {
-		return nil, fleet.Invalid("key", "invalid release key: use a file written by 'fleetctl ruleset key'")
-	}
-	return key, nil
-}
-
-// EncodePublicKey returns the base64-encoded public key of key, as used in configuration files.
-func EncodePublicKey(key ed25519.PrivateKey) string {
-	pub, _ := key.Public().(ed25519.PublicKey)
-	return base64.StdEncoding.EncodeToString(pub)
 }

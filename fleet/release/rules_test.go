@@ -2,144 +2,161 @@ package release_test
 
 import (
 	"crypto/ed25519"
-	"encoding/json"
 	"errors"
-	"strings"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-func key(n byte) ed25519.PrivateKey {
-	seed := make([]byte, ed25519.SeedSize)
-	seed[0] = n
-	return ed25519.NewKeyFromSeed(seed)
+func rulesRelease(version string) fleet.RulesRelease {
+	content := []byte("rules " + version)
+	return fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))}}
 }
 
-func trust(t *testing.T, threshold int, keys ...ed25519.PrivateKey) release.Trust {
+func withRules(t testing.TB, r release.Repository, versions ...string) release.Repository {
 	t.Helper()
-	var public []string
-	for _, k := range keys {
-		public = append(public, release.EncodePublicKey(k))
+	for _, v := range versions {
+		r = must[release.Repository](t)(r.AddRules(v, []byte("rules "+v), year))
 	}
-	tr, err := release.ParseTrust(public, threshold)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return tr
+	return r
 }
 
-func TestTrust_Verify(t *testing.T) {
-	f, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
-	if err != nil {
-		t.Fatal(err)
+// trusting returns the trust of a worker that has received r.
+func trusting(t testing.TB, r release.Repository) release.RulesTrust {
+	t.Helper()
+	return must[release.RulesTrust](t)(release.NewRulesTrust(r.Roots[0]).Update(r.OfflineMetadata()))
+}
+
+func TestRepository_Rules(t *testing.T) {
+	r := signed(t, withRules(t, signedRepository(t, "1.9.0"), "1.9.0", "1.10.0"), 1, 2)
+	l := must[release.Listing](t)(withRules(t, r, "1.9.0").Check(noon)) // adding again keeps the signatures
+	if want := []fleet.RulesRelease{rulesRelease("1.10.0"), rulesRelease("1.9.0")}; !slices.Equal(l.Rules, want) {
+		t.Errorf("got rules %v, want %v", l.Rules, want)
 	}
-	two := trust(t, 2, key(1), key(2), key(3))
-	other, err := release.NewFile(fleet.ReleaseRuleset, "1.2.4", []byte("others"))
-	if err != nil {
-		t.Fatal(err)
+	if files := must[[]fleet.Content](t)(r.Contents()); len(files) != 3 {
+		t.Errorf("got files %v, want one binary and two rules files", files)
 	}
-	foreign := release.Sign(release.Sign(other.Signed, key(1)), key(2))
-	foreign.Statement = f.Signed.Statement
-	broken := release.Sign(release.Sign(f.Signed, key(1)), key(2))
-	broken.Signatures[0].Signature = append([]byte{1}, broken.Signatures[0].Signature[1:]...)
+	if _, err := r.AddRules("1.9.0", []byte("other"), year); !errors.Is(err, fleet.ErrConflict) {
+		t.Errorf("same version with different content: got %v, want ErrConflict", err)
+	}
+	if _, err := r.AddRules("latest", []byte("other"), year); !errors.Is(err, fleet.ErrInvalid) {
+		t.Errorf("invalid version: got %v, want ErrInvalid", err)
+	}
+	if _, err := r.WithdrawRules("2.0.0", year); !errors.Is(err, fleet.ErrNotFound) {
+		t.Errorf("withdrawal of an unlisted release: got %v, want ErrNotFound", err)
+	}
+}
+
+func TestPublished_NextKeepsRulesStatus(t *testing.T) {
+	online := []ed25519.PrivateKey{tufKey(onlineKey)}
+	r := signed(t, withRules(t, signedRepository(t), "1.0.0"), 1, 2)
+	p := must[release.Published](t)(release.Published{}.Next(r, online, noon, false))
+	p.Rules[0].Available = true
+	p = p.WithWithdrawal(p.Rules[0].Digest, fleet.Withdrawal{At: noon, Reason: "blocks uploads"})
+
+	r = must[release.Repository](t)(withRules(t, r, "1.1.0").AddRules("1.0.1", []byte("rules 1.0.0"), year))
+	p = must[release.Published](t)(p.Next(signed(t, r, 1, 2), online, noon.Add(time.Hour), false))
+	if got, _ := p.RulesRelease("1.0.0"); !got.Available || !got.PublishedAt.Equal(noon) {
+		t.Errorf("got %+v, want the status unchanged", got)
+	}
+	for version, want := range map[string]bool{"1.0.0": false, "1.0.1": false, "1.1.0": true, "2.0.0": false} {
+		if got := p.DeployableRules(version) != nil; got != want {
+			t.Errorf("%s: deployable = %t, want %t", version, got, want)
+		}
+	}
+}
+
+// The attacker has all online keys, one signer's key and every file that was ever published.
+func TestRulesTrust_CompromisedControlPlane(t *testing.T) {
+	repo := must[release.Repository](t)
+	before := signed(t, withRules(t, signedRepository(t), "1.0.0", "1.1.0"), 1, 2)
+	current := signed(t, repo(before.WithdrawRules("1.1.0", year)), 1, 2)
+	unsigned := withRules(t, current, "6.6.6")
+	byOnlineKey := unsigned
+	byOnlineKey.Targets = forgedTargets(t, unsigned.Targets, onlineKey, unknownKey)
+	attacker := release.Roles{Root: publicKeys(unknownKey), Targets: publicKeys(unknownKey), Threshold: 1, Online: publicKeys(onlineKey)}
+	replaced := rulesRelease("6.6.6")
+	replaced.Version = "1.0.0"
 	for name, test := range map[string]struct {
-		signed  fleet.SignedRelease
-		policy  release.Trust
+		offered release.Repository
+		rules   fleet.RulesRelease
 		wantErr string
 	}{
-		"two of three":                    {release.Sign(release.Sign(f.Signed, key(3)), key(1)), two, ""},
-		"unsigned":                        {f.Signed, two, "signed by 0"},
-		"one of three":                    {release.Sign(f.Signed, key(1)), two, "signed by 1"},
-		"same key twice":                  {release.Sign(release.Sign(f.Signed, key(1)), key(1)), two, "signed by 1"},
-		"one trusted and one unknown key": {release.Sign(release.Sign(f.Signed, key(1)), key(9)), two, "signed by 1"},
-		"signatures of another release":   {foreign, two, "signed by 0"},
-		"tampered signature":              {broken, two, "signed by 1"},
-		"no trusted keys":                 {release.Sign(f.Signed, key(1)), release.Trust{}, "set release_keys"},
-		"default threshold":               {release.Sign(f.Signed, key(1)), trust(t, 0, key(1)), ""},
-		"invalid statement":               {fleet.SignedRelease{Statement: []byte(`{"kind":"ruleset"}`)}, two, "version"},
+		"unlisted release":             {current, rulesRelease("6.6.6"), "never signed"},
+		"other content":                {current, replaced, "never signed"},
+		"withdrawn release":            {current, rulesRelease("1.1.0"), "withdrawn"},
+		"rollback to older targets":    {before, rulesRelease("1.1.0"), "withdrawn"},
+		"unsigned release":             {unsigned, rulesRelease("6.6.6"), "too few"},
+		"release below the threshold":  {signed(t, unsigned, 3, 3), rulesRelease("6.6.6"), "too few"},
+		"signed by the online key":     {byOnlineKey, rulesRelease("6.6.6"), "too few"},
+		"rotation to attacker keys":    {signed(t, repo(unsigned.Rotate(attacker, year)), unknownKey), rulesRelease("6.6.6"), "2.root.json is rejected"},
+		"repository with its own root": {signed(t, withRules(t, repo(release.NewRepository(attacker, year)), "6.6.6"), unknownKey), rulesRelease("6.6.6"), "too few"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, err := test.policy.Verify(test.signed)
-			if test.wantErr == "" && (err != nil || r.Version != "1.2.3") || test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr)) {
-				t.Errorf("got %+v, %v, want error %q", r, err, test.wantErr)
+			trust := must[release.RulesTrust](t)(trusting(t, before).Accept(rulesRelease("1.1.0"), noon))
+			trust = must[release.RulesTrust](t)(trust.Update(current.OfflineMetadata()))
+			trust, updateErr := trust.Update(test.offered.OfflineMetadata())
+			_, err := trust.Accept(test.rules, noon)
+			assertDenied(t, err, "not listed")
+			assertDenied(t, errors.Join(updateErr, err), test.wantErr)
+			if _, err := trust.Accept(rulesRelease("1.0.0"), noon); err != nil {
+				t.Errorf("the signed release is rejected after the attack: %v", err)
 			}
 		})
 	}
 }
 
-func TestFile_RoundTrip(t *testing.T) {
-	f, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("a <b> & c"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.Signed = release.Sign(f.Signed, key(1))
-	b, err := json.Marshal(f)
-	if err != nil {
-		t.Fatal(err)
-	}
-	decoded, err := release.ParseFile(b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := trust(t, 1, key(1)).Verify(decoded.Signed); err != nil {
-		t.Error(err)
-	}
-	if _, content, err := decoded.Open(); err != nil || string(content) != "a <b> & c" {
-		t.Errorf("got %q, %v, want the original content", content, err)
-	}
-	for name, content := range map[string]string{"different content": "a <c> & b", "longer content": "a <b> & c, and more"} {
-		changed, err := release.Pack(decoded.Signed, []byte(content))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, _, err := changed.Open(); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%s: got %v, want ErrCorrupt", name, err)
-		}
-	}
-	decoded.Packed = decoded.Packed[:len(decoded.Packed)/2]
-	if _, _, err := decoded.Open(); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("truncated content: got %v, want ErrInvalid", err)
+func TestRulesTrust_KeyRevocationIsPermanent(t *testing.T) {
+	old := signed(t, withRules(t, signedRepository(t), "1.0.0"), 1, 2)
+	next := roles()
+	next.Root, next.Targets = publicKeys(4, 5), publicKeys(4, 5)
+	trust := trusting(t, signed(t, must[release.Repository](t)(old.Rotate(next, year)), 1, 2, 4, 5))
+	for _, version := range []string{"6.6.5", "6.6.6"} { // the second has a higher version than the trusted targets
+		old = signed(t, withRules(t, old, version), 1, 2)
+		_, err := trust.Update(old.OfflineMetadata())
+		assertDenied(t, err, "too few")
 	}
 }
 
-func TestParseKeys(t *testing.T) {
-	pem, err := release.EncodePrivateKey(key(1))
-	if err != nil {
-		t.Fatal(err)
+func TestRulesTrust_Expiry(t *testing.T) {
+	trust := trusting(t, signed(t, withRules(t, signedRepository(t), "1.0.0", "1.1.0"), 1, 2))
+	trust = must[release.RulesTrust](t)(trust.Accept(rulesRelease("1.0.0"), noon))
+	later := year.Add(time.Hour)
+	if _, err := trust.Accept(rulesRelease("1.0.0"), later); err != nil {
+		t.Errorf("rollback to an accepted release: %v", err)
 	}
-	if k, err := release.ParsePrivateKey(pem); err != nil || !k.Equal(key(1)) {
-		t.Error(err)
+	_, err := trust.Accept(rulesRelease("1.1.0"), later)
+	assertDenied(t, err, "expired")
+}
+
+func TestRulesTrust_WithoutRoot(t *testing.T) {
+	trust, err := release.NewRulesTrust(nil).Update(signed(t, withRules(t, signedRepository(t), "1.0.0"), 1, 2).OfflineMetadata())
+	assertDenied(t, err, "updates_root_file")
+	_, err = trust.Accept(rulesRelease("1.0.0"), noon)
+	assertDenied(t, err, "no trusted")
+}
+
+func TestPrivateKey_RoundTrip(t *testing.T) {
+	pem := must[[]byte](t)(release.EncodePrivateKey(tufKey(1)))
+	if k, err := release.ParsePrivateKey(pem); err != nil || !k.Equal(tufKey(1)) {
+		t.Errorf("got a different key or the error %v", err)
 	}
 	if _, err := release.ParsePrivateKey([]byte("no key")); !errors.Is(err, fleet.ErrInvalid) {
-		t.Error(err)
-	}
-	if _, err := release.ParseTrust([]string{"no key"}, 1); !errors.Is(err, fleet.ErrInvalid) {
-		t.Error(err)
-	}
-	if _, err := release.ParseTrust([]string{release.EncodePublicKey(key(1)), release.EncodePublicKey(key(1))}, 2); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("duplicate key with threshold 2: got %v, want ErrInvalid", err)
+		t.Errorf("got %v, want ErrInvalid", err)
 	}
 }
 
-func FuzzParseFile(f *testing.F) {
-	good, err := release.NewFile(fleet.ReleaseRuleset, "1.2.3", []byte("rules"))
-	if err != nil {
-		f.Fatal(err)
-	}
-	b, err := json.Marshal(good)
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.Add(b)
+func FuzzRulesTrustUpdate(f *testing.F) {
+	r := signed(f, withRules(f, signedRepository(f), "1.0.0"), 1, 2)
+	f.Add(r.OfflineMetadata())
+	f.Add(withRules(f, r, "6.6.6").OfflineMetadata())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		file, err := release.ParseFile(b)
-		if err != nil {
-			return
-		}
-		if r, content, err := file.Open(); err == nil && fleet.DigestOf(content) != r.Digest {
-			t.Error("Open returned content with a different digest")
+		trust, _ := release.NewRulesTrust(r.Roots[0]).Update(b)
+		if _, err := trust.Accept(rulesRelease("6.6.6"), noon); err == nil {
+			t.Error("an unsigned release was accepted")
 		}
 	})
 }

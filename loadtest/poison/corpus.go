@@ -3,9 +3,11 @@ package poison
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
+	"os/exec"
 	"strings"
 	"time"
 
@@ -14,7 +16,6 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
-	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // Parts other than the release defects. Each is modeled on a change that caused an outage at a large network.
@@ -114,7 +115,7 @@ func (c *changes) corpus() ([]change, error) {
 	}
 	return []change{
 		{part: oversizedFile, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)}, {api + ", managed rules", c.publish("2.0.0", content[oversizedFile])}, c.check(oversizedFile, content),
+			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)}, {"fleetctl release rules add", c.publish("2.0.0", content[oversizedFile])}, c.check(oversizedFile, content),
 		}, accepted: []acceptedChange{seeded(oversizedFile)}},
 		{part: nullFields, rejected: []attempt{
 			{api, c.post("/v1/tenants/"+nullFields+"/rules", json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`))}, c.check(nullFields, content),
@@ -175,12 +176,11 @@ func badManagedRules() (map[string][]byte, error) {
 // binary to validate it with.
 func (c *changes) publish(version string, content []byte) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
-		f, err := release.NewFile(fleet.ReleaseRuleset, version, content)
-		if err != nil {
-			return err
+		err := c.fleet.Releases.ReleaseRules(ctx, version, content)
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == fleet.ExitFailure {
+			return fleet.Invalid("rules", "%v", err)
 		}
-		f.Signed = release.Sign(f.Signed, c.fleet.Releases.Rules)
-		return c.post("/v1/rulesets", f)(ctx)
+		return err
 	}
 }
 

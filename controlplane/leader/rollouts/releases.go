@@ -58,11 +58,11 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 			next.Online, changed = online, true
 		}
 	}
-	next.Available = l.available(ctx, p)
-	if len(next.Available) < len(p.Repository.Descriptors) {
+	next.Available, next.Rules = l.availability(ctx, p)
+	if len(next.Available) < len(p.Repository.Descriptors) || slices.ContainsFunc(next.Rules, func(r fleet.PublishedRules) bool { return !r.Available }) {
 		wait = releasePollInterval
 	}
-	if !changed && slices.Equal(next.Available, p.Available) {
+	if !changed && slices.Equal(next.Available, p.Available) && slices.Equal(next.Rules, p.Rules) {
 		return wait, nil
 	}
 	_, err := l.Proposer.Propose(ctx, leader.Header("releases", l.Now()), command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
@@ -75,20 +75,27 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 	return wait, nil
 }
 
-// available lists the releases whose files are stored on a majority of the voters. If too many voters are unreachable
-// to decide, a release keeps its previous status.
-func (l *ReleaseLoop) available(ctx context.Context, p release.Published) (out []string) {
+// availability returns the binary releases whose files are stored on a majority of the voters, and the managed rules
+// with their status updated likewise. If too many voters are unreachable to decide, a release keeps its previous status.
+func (l *ReleaseLoop) availability(ctx context.Context, p release.Published) (binaries []string, rules []fleet.PublishedRules) {
 	has, voters := l.Inventory(ctx)
-	for _, r := range p.Releases() {
-		files, replicas := r.Contents(), 0
+	isAvailable := func(before bool, files ...fleet.Content) bool {
+		replicas := 0
 		for _, member := range has {
 			if !slices.ContainsFunc(files, func(c fleet.Content) bool { return !member(c.Digest) }) {
 				replicas++
 			}
 		}
-		if replicas*2 > voters || (len(has)-replicas)*2 <= voters && slices.Contains(p.Available, r.Version) {
-			out = append(out, r.Version)
+		return replicas*2 > voters || (len(has)-replicas)*2 <= voters && before
+	}
+	for _, r := range p.Releases() {
+		if isAvailable(slices.Contains(p.Available, r.Version), r.Contents()...) {
+			binaries = append(binaries, r.Version)
 		}
 	}
-	return out
+	for _, r := range p.Rules {
+		r.Available = isAvailable(r.Available, r.Content)
+		rules = append(rules, r)
+	}
+	return binaries, rules
 }

@@ -48,6 +48,9 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
 		}
 		if err == nil {
+			r, err = r.AddRules("1.0.0", []byte("rules"), year)
+		}
+		if err == nil {
 			r, err = r.Sign(key)
 		}
 		if err != nil {
@@ -89,18 +92,18 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		}
 		stored.Store(true)
 		time.Sleep(time.Minute)
-		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 {
+		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 || !p.Rules[0].Available {
 			t.Error("release is not available")
 		}
 		unreachable.Store(1)
 		stored.Store(false) // only one voter responds, which is not a majority
 		time.Sleep(2 * time.Hour)
-		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 {
+		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 || !p.Rules[0].Available {
 			t.Error("release became unavailable because voters are unreachable")
 		}
 		unreachable.Store(0)
 		time.Sleep(2 * time.Hour)
-		if p, _ := s.Read().NodeReleases(); len(p.Available) != 0 {
+		if p, _ := s.Read().NodeReleases(); len(p.Available) != 0 || p.Rules[0].Available {
 			t.Error("release is available although a majority lost its files")
 		}
 		stored.Store(true)

@@ -39,11 +39,10 @@ func (c *cluster) startRules(effect func(*fakeNode)) {
 	}
 	c.mu.Unlock()
 	time.Sleep(time.Hour) // earlier traffic must not dilute the effect of the rules
-	f, err := release.NewFile(fleet.ReleaseRuleset, rulesVersion, []byte("rules"))
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.must(command.ReleasePut{Signed: f.Signed})
+	published, _ := c.state.Read().NodeReleases()
+	published.ID = release.PublishedID
+	published.Rules = []fleet.PublishedRules{{RulesRelease: fleet.RulesRelease{Version: rulesVersion, Content: fleet.Content{Digest: fleet.DigestOf([]byte("rules")), Size: 5}}}}
+	c.must(command.NodeReleasesPut{IfRevision: published.Revision, Published: published})
 	v, policy := c.state.Read(), c.policy
 	g, _ := v.Group(fleet.DefaultGroup)
 	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rulesVersion}.Plan()
@@ -136,7 +135,7 @@ func TestRuleset_RollsBackBadRules(t *testing.T) {
 
 func TestRuleset_WithdrawnOrAborted(t *testing.T) {
 	for name, end := range map[string]func(*cluster){
-		"withdrawn": func(c *cluster) { c.must(command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: rulesVersion}) },
+		"withdrawn": func(c *cluster) { c.must(command.ReleaseWithdraw{Version: rulesVersion}) },
 		"aborted": func(c *cluster) {
 			c.applyAction(rollout.ActionAbort)
 			time.Sleep(time.Hour)

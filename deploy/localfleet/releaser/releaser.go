@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,21 +41,21 @@ func (r Releaser) Init(ctx context.Context) error {
 	if err := os.MkdirAll(r.Dir, 0o700); err != nil {
 		return err
 	}
-	signer, err := r.fleetctl(ctx, "key", "new", r.keyFile())
+	signer, err := r.fleetctl(ctx, "release", "key", "new", r.keyFile())
 	if err != nil {
 		return err
 	}
-	online, err := r.fleetctl(ctx, "key", "online")
+	online, err := r.fleetctl(ctx, "release", "key", "online")
 	if err != nil {
 		return err
 	}
-	if _, err := r.fleetctl(ctx, "key", "init", r.listFile(), "--signer", strings.TrimSpace(signer), "--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
+	if _, err := r.fleetctl(ctx, "release", "key", "init", r.listFile(), "--signer", strings.TrimSpace(signer), "--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
 		return err
 	}
-	if _, err := r.fleetctl(ctx, "key", "sign", r.listFile(), "--key", r.keyFile()); err != nil {
+	if _, err := r.fleetctl(ctx, "release", "key", "sign", r.listFile(), "--key", r.keyFile()); err != nil {
 		return err
 	}
-	root, err := r.fleetctl(ctx, "key", "root", r.listFile())
+	root, err := r.fleetctl(ctx, "release", "key", "root", r.listFile())
 	if err != nil {
 		return err
 	}
@@ -77,31 +78,59 @@ func (r Releaser) Release(ctx context.Context, version, defect string) (err erro
 		return fmt.Errorf("build release %s: %w", version, err)
 	}
 	series := version[:strings.LastIndex(version, ".")+1] + "*"
+	if err := r.publish(ctx, worker, "add", r.listFile(), version, "--worker", runtime.GOOS+"/"+runtime.GOARCH+"="+worker, "--follows", series); err != nil {
+		return err
+	}
+	return r.waitReplicated(ctx, version, "release")
+}
+
+// ReleaseRules signs and publishes managed rules and waits until they are replicated. Nodes do not load them until a
+// rollout starts.
+func (r Releaser) ReleaseRules(ctx context.Context, version string, content []byte) error {
+	path := filepath.Join(r.Dir, "rules-"+version+".json")
+	if err := os.WriteFile(path, content, 0o600); err != nil {
+		return err
+	}
+	if err := r.publish(ctx, path, "rules", "add", r.listFile(), version, path); err != nil {
+		return err
+	}
+	return r.waitReplicated(ctx, version, "ruleset")
+}
+
+// publish changes the release list with the 'fleetctl release' subcommand in add, signs it, and publishes it with the
+// file to upload.
+func (r Releaser) publish(ctx context.Context, upload string, add ...string) error {
 	for _, args := range [][]string{
-		{"add", r.listFile(), version, "--worker", runtime.GOOS + "/" + runtime.GOARCH + "=" + worker, "--follows", series},
+		add,
 		{"key", "sign", r.listFile(), "--key", r.keyFile()},
-		{"publish", r.listFile(), "--upload", worker},
+		{"publish", r.listFile(), "--upload", upload},
 	} {
-		if _, err := r.fleetctl(ctx, args...); err != nil {
+		if _, err := r.fleetctl(ctx, "release", args...); err != nil {
 			return err
 		}
 	}
-	return r.waitReplicated(ctx, version)
+	return nil
 }
 
-// waitReplicated waits until a majority of the members stores the release.
-func (r Releaser) waitReplicated(ctx context.Context, version string) error {
+// releaseStatus is what the lists of binary releases and managed rules have in common.
+type releaseStatus struct {
+	Version   string `json:"version"`
+	Available bool   `json:"available"`
+}
+
+// waitReplicated waits until a majority of the members stores a version that 'fleetctl <group> list' shows.
+func (r Releaser) waitReplicated(ctx context.Context, version, group string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, replicationTimeout, fleet.NewError(fleet.ErrTimeout, "release", "release %s was not replicated to a majority of members within %s", version, replicationTimeout))
 	defer cancel()
 	for {
-		out, err := r.fleetctl(ctx, "show", version, "-o", "json")
-		var status struct {
-			Available bool `json:"available"`
+		out, err := r.fleetctl(ctx, group, "list", "-o", "json")
+		var list struct {
+			Items []releaseStatus `json:"items"`
 		}
 		if err == nil {
-			err = json.Unmarshal([]byte(out), &status)
+			err = json.Unmarshal([]byte(out), &list)
 		}
-		if err != nil || status.Available {
+		if err != nil || slices.Contains(list.Items, releaseStatus{Version: version, Available: true}) {
 			return err
 		}
 		if !retry.Sleep(ctx, 100*time.Millisecond) {
@@ -110,14 +139,14 @@ func (r Releaser) waitReplicated(ctx context.Context, version string) error {
 	}
 }
 
-// fleetctl runs a 'fleetctl release' subcommand and returns its standard output.
-func (r Releaser) fleetctl(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(r.Binaries, "fleetctl"), append([]string{"release", "--token-file", r.TokenFile}, args...)...)
+// fleetctl runs a subcommand of a fleetctl command group and returns its standard output.
+func (r Releaser) fleetctl(ctx context.Context, group string, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, filepath.Join(r.Binaries, "fleetctl"), append([]string{group, "--token-file", r.TokenFile}, args...)...)
 	var out, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	cmd.Env = append(os.Environ(), "FLEETCTL_ADDR="+strings.Join(r.Addrs, ","), "FLEETCTL_CACERT="+r.CACert)
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("fleetctl release %s: %w: %s", args[0], err, strings.TrimSpace(stderr.String()))
+		return "", fmt.Errorf("fleetctl %s %s: %w: %s", group, args[0], err, strings.TrimSpace(stderr.String()))
 	}
 	return out.String(), nil
 }

@@ -221,7 +221,7 @@ func TestCommands_HaveValidExamples(t *testing.T) {
 func TestCommands_CompleteArguments(t *testing.T) {
 	// These commands take a new name, a file (completed by the shell) or one of too many IDs to list.
 	noCompletion := []string{
-		"ruleset key", "ruleset sign", "ruleset publish",
+		"release rules add", "release rules withdraw",
 		"release key new", "release key init", "release key rotate", "release key sign", "release key show", "release key root", "release add", "release publish", "release withdraw", "release patch add", "release patch withdraw", "release pull", "release export", "release import",
 	}
 	for name, c := range leafCommands(t) {

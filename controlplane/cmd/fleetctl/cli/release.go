@@ -24,9 +24,9 @@ import (
 )
 
 func (a *app) releaseCommand() *cobra.Command {
-	return commandGroup("release", "Manage binary releases for edge nodes", "Releases are signed offline and stored by the members. Nodes run only signed releases.\n"+
+	return commandGroup("release", "Manage releases of binaries, managed rules and patch plans", "Releases are signed offline and stored by the members. Nodes run only signed releases.\n"+
 		"Publishing a release does not deploy it: use 'fleetctl rollout start'.",
-		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
+		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releaseRules(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
 }
 
 func (a *app) releaseAdd() *cobra.Command {
@@ -100,8 +100,9 @@ func hashFile(path string) (c fleet.Content, err error) {
 func (a *app) releasePublish() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"),
-		Long: "Publish a signed release list and upload the binaries and attachments that it references. Nodes run a\n" +
-			"release only after a rollout. Publishing is idempotent, so an interrupted publish can be rerun.",
+		Long: "Publish a signed release list and upload the binaries, attachments and managed rules that it references.\n" +
+			"New managed rules are validated first. Nodes run a release only after a rollout. Publishing is\n" +
+			"idempotent, so an interrupted publish can be rerun.",
 		Example: "  fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json,provenance.json",
 	}
 	paths := cmd.Flags().StringSlice("upload", nil, "files referenced by the releases")
@@ -124,7 +125,7 @@ func (a *app) releasePublish() *cobra.Command {
 			defer func() { _ = f.Close() }() // read-only
 			files = append(files, releaseFile{c, f})
 		}
-		s, err := a.session()
+		s, err := a.sessionWithTimeout(slowChangeTimeout)
 		if err != nil {
 			return err
 		}
@@ -148,9 +149,9 @@ func (a *app) publish(ctx context.Context, s *session, path string, r release.Re
 	if missing != "" {
 		return fleet.NewError(fleet.ErrDenied, "signatures", "%s", missing)
 	}
-	var referenced []fleet.Content
-	for _, n := range (release.Published{Repository: r}).Releases() {
-		referenced = append(referenced, n.Contents()...)
+	referenced, err := r.Contents()
+	if err != nil {
+		return err
 	}
 	for _, f := range files {
 		if !slices.Contains(referenced, f.Content) {
@@ -169,8 +170,17 @@ func (a *app) publish(ctx context.Context, s *session, path string, r release.Re
 		return err
 	}
 	return printResponse(a, raw, func(p release.Summary) error {
-		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' shows it as available", joinComma(p.Releases))
+		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' or 'fleetctl ruleset list' shows it as available", releaseNames(p.Releases, p.Rules))
 	})
+}
+
+// releaseNames formats the versions of binary releases and managed rules as one list.
+func releaseNames(binaries, rules []string) string {
+	names := slices.Clone(binaries)
+	for _, version := range rules {
+		names = append(names, "rules "+version)
+	}
+	return joinComma(names)
 }
 
 func (a *app) releaseList() *cobra.Command {

@@ -61,23 +61,20 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r release.Reposit
 	if _, err := out.Write(b); err != nil {
 		return fmt.Errorf("write bundle: %w", err)
 	}
-	written := map[fleet.Digest]bool{}
-	for _, n := range (release.Published{Repository: r}).Releases() {
-		for _, c := range n.Contents() {
-			if written[c.Digest] {
-				continue
-			}
-			written[c.Digest] = true
-			if err := out.WriteHeader(&tar.Header{Name: bundleFiles + c.Digest.Hex(), Mode: 0o644, Size: c.Size}); err != nil {
-				return fmt.Errorf("write bundle: %w", err)
-			}
-			sum := sha256.New()
-			if err := s.Download(ctx, apiPath("release-files", string(c.Digest)), io.MultiWriter(out, sum)); err != nil {
-				return fmt.Errorf("download file of release %s: %w", n.Version, err)
-			}
-			if hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
-				return fleet.NewError(fleet.ErrCorrupt, "digest", "file %s of release %s was corrupted in transit: rerun the export", c.Digest.Short(), n.Version)
-			}
+	files, err := r.Contents()
+	if err != nil {
+		return err
+	}
+	for _, c := range files {
+		if err := out.WriteHeader(&tar.Header{Name: bundleFiles + c.Digest.Hex(), Mode: 0o644, Size: c.Size}); err != nil {
+			return fmt.Errorf("write bundle: %w", err)
+		}
+		sum := sha256.New()
+		if err := s.DownloadReleaseFile(ctx, c.Digest, io.MultiWriter(out, sum)); err != nil {
+			return fmt.Errorf("download release file: %w", err)
+		}
+		if hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
+			return fleet.NewError(fleet.ErrCorrupt, "digest", "file %s was corrupted in transit: rerun the export", c.Digest.Short())
 		}
 	}
 	return out.Close()
@@ -103,7 +100,7 @@ func (a *app) releaseImport() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		s, err := a.session()
+		s, err := a.sessionWithTimeout(slowChangeTimeout)
 		if err != nil {
 			return err
 		}

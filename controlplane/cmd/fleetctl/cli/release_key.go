@@ -2,8 +2,10 @@ package cli
 
 import (
 	"crypto/ed25519"
+	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -204,10 +206,14 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			rules, err := r.Rules()
+			if err != nil {
+				return err
+			}
 			published := release.Published{Repository: r}
 			releases, plans := published.Releases(), published.Plans()
 			if a.isJSON() {
-				return a.printValue(map[string]any{"roles": roles, "releases": releases, "plans": plans})
+				return a.printValue(map[string]any{"roles": roles, "releases": releases, "rules": rules, "plans": plans})
 			}
 			t := newTable(a.Out)
 			t.row("release signers", keyList(roles.Targets))
@@ -216,6 +222,9 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			t.row("online key", keyList(roles.Online))
 			for _, n := range releases {
 				t.row("release "+n.Version, "follows "+joinComma(n.UpgradesFrom))
+			}
+			for _, m := range rules {
+				t.row("managed rules "+m.Version, fmt.Sprintf("%s, %d bytes", m.Digest, m.Size))
 			}
 			for _, p := range plans {
 				t.row("patch plan "+p.Name, fmt.Sprintf("for %s on %s: %s", p.Description, p.OS, patchPlanText(p)))
@@ -303,11 +312,19 @@ func writeRepository(path string, r release.Repository) error {
 
 // printWritten prints the releases in the file that was written.
 func (a *app) printWritten(path string, r release.Repository) error {
+	listed, err := r.Rules()
+	if err != nil {
+		return err
+	}
+	var rules []string
+	for _, m := range listed {
+		rules = append(rules, m.Version)
+	}
 	versions := release.Published{Repository: r}.Summary().Releases
 	if a.isJSON() {
-		return a.printValue(map[string]any{"file": path, "releases": versions})
+		return a.printValue(map[string]any{"file": path, "releases": versions, "rules": rules})
 	}
-	return a.printLine("wrote %s with releases %s", path, joinComma(versions))
+	return a.printLine("wrote %s with releases %s", path, releaseNames(versions, rules))
 }
 
 // printSigningStatus prints the missing signatures of a release list, or how to publish it.
@@ -341,4 +358,30 @@ func missingSignatures(path string, r release.Repository) (string, error) {
 	}
 	_, _ = fmt.Fprintf(&b, "to sign, run: fleetctl release key sign %s --key FILE", path)
 	return b.String(), nil
+}
+
+// generateSigningKey writes a new release signing key to path and prints its public key.
+func (a *app) generateSigningKey(path string) error {
+	_, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return fmt.Errorf("generate release key: %w", err)
+	}
+	b, err := release.EncodePrivateKey(key)
+	if err != nil {
+		return err
+	}
+	if err := writeNew(path, b, 0o600); err != nil {
+		return err
+	}
+	return a.printLine("%s", release.EncodePublicKey(key))
+}
+
+// writeNew writes a file and fails if it already exists.
+func writeNew(path string, b []byte, mode os.FileMode) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return fleet.Invalid("file", "%v", err)
+	}
+	_, err = f.Write(b)
+	return errors.Join(err, f.Close())
 }

@@ -3,10 +3,10 @@ package cli
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,24 +24,22 @@ import (
 )
 
 const checkLong = "Load a bundle with the same code and limits as a node, and report whether the node would accept it.\n\n" +
-	"The file is a managed rules release (signed or unsigned), the content of a release, or a tenant's " +
-	"rules or hosts\n" +
-	"bundle. With --config, release signatures are verified against release_keys. Managed rules are also " +
-	"replayed\n" +
-	"against several hundred benign and malicious requests, and must not be notably less accurate or " +
-	"slower than\n" +
-	"the built-in rules.\n\n" +
+	"The file is a managed rules file from 'edgenode ruleset build', or a tenant's rules or hosts bundle.\n" +
+	"Managed rules are also replayed against several hundred benign and malicious requests, and must not be\n" +
+	"notably less accurate or slower than the built-in rules. With --config and --releases, they must also be\n" +
+	"in that release list, signed by the signers in the node's updates_root_file.\n\n" +
 	"With --state, load the node's current state alongside the running worker. The supervisor uses this " +
 	"to test\n" +
 	"a binary release before running it.\n\n" +
-	"The exit code is 0 if it loads, 1 if it is rejected, 4 if it has too few signatures and 5 on timeout."
+	"The exit code is 0 if it loads, 1 if it is rejected, 4 if it is not signed and 5 on timeout."
 
 func checkCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "check --bundle FILE | --state --config FILE", Short: "Check whether a node would load a bundle or release", Long: checkLong, Args: program.NoArguments,
-		Example: "  edgenode check --bundle ruleset-1.4.0.json --config /etc/edgefleet/edge.yaml",
+		Example: "  edgenode check --bundle ruleset-1.4.0.json --releases releases.json --config /etc/edgefleet/edge.yaml",
 	}
-	path := cmd.Flags().String("bundle", "", "bundle or release file to load")
+	path := cmd.Flags().String("bundle", "", "bundle or managed rules file to load")
+	listPath := cmd.Flags().String("releases", "", "release list that must contain the managed rules; requires --config")
 	configPath := cmd.Flags().String("config", "", "path to the node configuration file; required to verify signatures")
 	state := cmd.Flags().Bool("state", false, "load the node's current state; requires --config")
 	timeout := cmd.Flags().Duration("timeout", 30*time.Second, "maximum time to load")
@@ -67,7 +65,7 @@ func checkCommand() *cobra.Command {
 			if *state {
 				summary, err = checkState(*configPath)
 			} else {
-				summary, err = check(cmd.Context(), b, *configPath)
+				summary, err = check(cmd.Context(), b, *configPath, *listPath)
 			}
 			done <- err
 		}()
@@ -121,7 +119,7 @@ func readAll(r io.Reader, name string) ([]byte, error) {
 }
 
 // check detects the kind of bundle in b from its fields and loads it.
-func check(ctx context.Context, b []byte, configPath string) (string, error) {
+func check(ctx context.Context, b []byte, configPath, listPath string) (string, error) {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(b, &fields); err != nil {
 		return "", fleet.Invalid("bundle", "not a JSON object: %v", err)
@@ -134,9 +132,15 @@ func check(ctx context.Context, b []byte, configPath string) (string, error) {
 			return "tenant " + kind.field + " loaded", state.Check(ctx, kind.kind, b)
 		}
 	}
-	version, content, err := openRules(b, configPath)
+	content, err := managed.Decode(b)
 	if err != nil {
 		return "", err
+	}
+	version := unversioned
+	if configPath != "" || listPath != "" {
+		if version, err = verifyRules(fleet.DigestOf(b), configPath, listPath); err != nil {
+			return "", err
+		}
 	}
 	engine, err := waf.NewEngine(waf.Options{}) //nolint:contextcheck // does no I/O
 	if err != nil {
@@ -152,37 +156,51 @@ func check(ctx context.Context, b []byte, configPath string) (string, error) {
 	return fmt.Sprintf("loaded managed rules %s: %d files, %d detectors, %d exclusions", version, len(content.Files), len(content.Detectors), len(content.Exclusions)), nil
 }
 
-// openRules decodes a managed rules release or its bare content. If configPath is set, the release must be signed by
-// the keys in that configuration.
-func openRules(b []byte, configPath string) (version string, c managed.Content, err error) {
-	c, decodeErr := managed.Decode(b)
-	if decodeErr == nil {
-		return "(unversioned)", c, nil
-	}
-	f, err := release.ParseFile(b)
-	if err != nil && errors.Is(decodeErr, fleet.ErrTooLarge) {
-		err = decodeErr // the input was too large to determine its format
-	}
+// unversioned is the version of managed rules that are read from a file. Only a release list assigns versions.
+const unversioned = "(unversioned)"
+
+// readRules reads a managed rules file.
+func readRules(path string) (managed.Content, error) {
+	b, err := readFile(path)
 	if err != nil {
-		return "", c, err
+		return managed.Content{}, err
 	}
-	r, content, err := f.Open()
+	return managed.Decode(b)
+}
+
+// verifyRules verifies the managed rules with digest d as a new node would, and returns their version.
+func verifyRules(d fleet.Digest, configPath, listPath string) (string, error) {
+	if configPath == "" || listPath == "" {
+		return "", fleet.Invalid("releases", "verifying signatures requires both --config FILE and --releases FILE")
+	}
+	s, err := config.Load(configPath)
 	if err != nil {
-		return "", c, err
+		return "", err
 	}
-	if configPath != "" {
-		s, err := config.Load(configPath)
-		if err != nil {
-			return "", c, err
-		}
-		trust, err := s.ReleaseTrust()
-		if err != nil {
-			return "", c, err
-		}
-		if _, err := trust.Verify(f.Signed); err != nil {
-			return "", c, err
-		}
+	root, err := s.UpdatesRoot()
+	if err != nil {
+		return "", err
 	}
-	c, err = managed.Decode(content)
-	return r.Version, c, err
+	b, err := readFile(listPath)
+	if err != nil {
+		return "", err
+	}
+	var list release.Repository
+	if err := fleet.DecodeStrict(b, &list); err != nil {
+		return "", fleet.Invalid("releases", "%s is not a release list: %v", listPath, err)
+	}
+	trust, err := release.NewRulesTrust(root).Update(list.OfflineMetadata())
+	if err != nil {
+		return "", err
+	}
+	listed, err := list.Rules()
+	if err != nil {
+		return "", err
+	}
+	i := slices.IndexFunc(listed, func(r fleet.RulesRelease) bool { return r.Digest == d })
+	if i < 0 {
+		return "", fleet.NewError(fleet.ErrDenied, "bundle", "%s does not list these rules: add them with 'fleetctl release rules add'", listPath)
+	}
+	_, err = trust.Accept(listed[i], time.Now())
+	return listed[i].Version, err
 }

@@ -121,15 +121,11 @@ func prepareEngine(in *waf.Input, q sample.Request, configPath, releasePath stri
 	if releasePath == "" {
 		return engine, nil
 	}
-	b, err := readFile(releasePath)
+	content, err := readRules(releasePath)
 	if err != nil {
 		return nil, err
 	}
-	version, content, err := openRules(b, "")
-	if err != nil {
-		return nil, err
-	}
-	in.Managed, err = engine.Load(version, content)
+	in.Managed, err = engine.Load(unversioned, content)
 	return engine, err
 }
 
@@ -139,13 +135,13 @@ func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine 
 	if err != nil {
 		return err
 	}
-	releases, err := s.ReleaseTrust()
+	root, err := s.UpdatesRoot()
 	if err != nil {
 		return err
 	}
 	store, err := state.Open(state.Options{
 		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster, Incarnation: id.Trust.Incarnation, ManifestKeys: id.ManifestKeys, RecoveryKey: id.Trust.RecoveryKey,
-		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, Releases: releases, Managed: engine, Telemetry: observability.Discard(),
+		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, UpdatesRoot: root, Managed: engine, Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
-	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
 // tuningFile stores everything in an unpacked rule set except the rule files.
@@ -32,14 +31,11 @@ func unpackCommand() *cobra.Command {
 			"detectors and exclusions. Without --release, unpack the built-in rules.",
 		Example: "  edgenode ruleset unpack rules && $EDITOR rules/tuning.json",
 	}
-	from := cmd.Flags().String("release", "", "release file to unpack")
+	from := cmd.Flags().String("release", "", "managed rules file to unpack")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		c, err := waf.BuiltIn()
 		if *from != "" {
-			var b []byte
-			if b, err = readFile(*from); err == nil {
-				_, c, err = openRules(b, "")
-			}
+			c, err = readRules(*from)
 		}
 		if err != nil {
 			return err
@@ -69,14 +65,13 @@ func buildCommand() *cobra.Command {
 			"built-in rules\n" +
 			"if DIR is omitted. The release is written only if it loads as it would on a node. Builds are " +
 			"reproducible:\n" +
-			"the same rules always have the same digest. Sign the result with 'fleetctl ruleset sign'.",
-		Example: "  edgenode ruleset build rules --version 1.4.0 --out ruleset-1.4.0.json",
+			"the same rules always have the same digest. Release the result with 'fleetctl release rules add'.",
+		Example: "  edgenode ruleset build rules --out ruleset-1.4.0.json",
 	}
-	version := cmd.Flags().String("version", "", "release version (MAJOR.MINOR.PATCH)")
 	out := cmd.Flags().String("out", "", "output file")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *version == "" || *out == "" {
-			return fleet.Invalid("flags", "--version and --out are required")
+		if *out == "" {
+			return fleet.Invalid("out", "--out FILE is required")
 		}
 		c, err := waf.BuiltIn()
 		if len(args) == 1 {
@@ -89,25 +84,17 @@ func buildCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		f, err := release.NewFile(fleet.ReleaseRuleset, *version, content)
-		if err != nil {
-			return err
-		}
 		engine, err := waf.NewEngine(waf.Options{})
 		if err != nil {
 			return err
 		}
-		if _, err := engine.Load(*version, c); err != nil {
+		if _, err := engine.Load(unversioned, c); err != nil {
 			return err
 		}
-		b, err := json.Marshal(f)
-		if err != nil {
-			return fmt.Errorf("encode release: %w", err)
-		}
-		if err := os.WriteFile(*out, b, 0o644); err != nil {
+		if err := os.WriteFile(*out, content, 0o644); err != nil {
 			return fleet.Invalid("out", "%v", err)
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "release %s: %s\n", *version, fleet.DigestOf(content))
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s: %s\n", *out, fleet.DigestOf(content))
 		return err
 	}
 	return cmd

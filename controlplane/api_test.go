@@ -121,11 +121,7 @@ func TestAPI_TailsEvents(t *testing.T) {
 	events := make(chan fleet.Event, 16)
 	done := make(chan error, 1)
 	go func() {
-		done <- c.client(created.Secret).Stream(t.Context(), "/v1/tenants/red/events:tail", nil, func(data []byte) error {
-			var e fleet.Event
-			if err := json.Unmarshal(data, &e); err != nil {
-				return err
-			}
+		done <- c.client(created.Secret).StreamEvents(t.Context(), "red", func(e fleet.Event) error {
 			events <- e
 			return nil
 		})

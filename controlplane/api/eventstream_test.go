@@ -417,7 +417,7 @@ func TestTail_InvalidResume(t *testing.T) {
 	}
 }
 
-// Runs client.Follow end to end while members fail.
+// Runs Client.FollowEvents end to end while members fail.
 func TestTail_FollowSurvivesFailover(t *testing.T) {
 	f := open(t, 3)
 	red := f.tenant("red", "")
@@ -433,15 +433,11 @@ func TestTail_FollowSurvivesFailover(t *testing.T) {
 	var errs []error
 	ended := make(chan error, 1)
 	go func() {
-		ended <- c.Follow(ctx, "/v1/tenants/red/events:tail", nil, func(err error) {
+		ended <- c.FollowEvents(ctx, "red", func(err error) {
 			mu.Lock()
 			defer mu.Unlock()
 			errs = append(errs, err)
-		}, func(data []byte) error {
-			var e fleet.Event
-			if err := json.Unmarshal(data, &e); err != nil {
-				return err
-			}
+		}, func(e fleet.Event) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if got = append(got, e.Seq); e.Seq == last {

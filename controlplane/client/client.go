@@ -137,8 +137,8 @@ func New(o Options) (*Client, error) {
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Do sends in as JSON and decodes the response into out. Either may be nil. API errors are returned as *Problem. If no
-// member is reachable, the error wraps fleet.ErrUnavailable and lists the addresses tried.
+// Do sends a request that has no typed method, such as a deliberately invalid one. It sends in as JSON and decodes the
+// response into out. Either may be nil.
 func (c *Client) Do(ctx context.Context, method, path string, query url.Values, in, out any, opts ...Option) error {
 	raw, err := c.Raw(ctx, method, path, query, in, opts...)
 	if err != nil || out == nil {
@@ -298,37 +298,4 @@ func readResponse(res *http.Response) ([]byte, error) {
 		return nil, fmt.Errorf("%w: the server returned %s, which is not an Edgefleet API error: check the address", fleet.ErrUnavailable, res.Status)
 	}
 	return nil, p
-}
-
-// Get fetches an object.
-func Get[T any](ctx context.Context, c *Client, path string, query url.Values) (T, error) {
-	var out T
-	return out, c.Do(ctx, http.MethodGet, path, query, nil, &out)
-}
-
-// Post sends in and returns the decoded response.
-func Post[T any](ctx context.Context, c *Client, path string, in any) (T, error) {
-	var out T
-	return out, c.Do(ctx, http.MethodPost, path, nil, in, &out)
-}
-
-// All fetches every page of a list.
-func All[T any](ctx context.Context, c *Client, path string, query url.Values) ([]T, error) {
-	var items []T
-	q := url.Values{}
-	maps.Copy(q, query)
-	for {
-		page, err := Get[apiv1.Page[T]](ctx, c, path, q)
-		if err != nil {
-			return nil, err
-		}
-		items = append(items, page.Items...)
-		if page.Next == "" {
-			return items, nil
-		}
-		if page.Next == q.Get("cursor") {
-			return nil, fmt.Errorf("%w: pagination of %s does not advance", fleet.ErrCorrupt, path)
-		}
-		q.Set("cursor", page.Next)
-	}
 }

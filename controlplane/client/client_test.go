@@ -236,25 +236,47 @@ func TestClient_VerifiesCertificates(t *testing.T) {
 	}
 }
 
-func TestAll_FollowsPages(t *testing.T) {
+func TestList_FollowsPages(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Query().Get("cursor") {
 		case "":
-			_, _ = io.WriteString(w, `{"items":["a","b"],"next":"b"}`)
+			_, _ = io.WriteString(w, `{"items":[{"id":"a"},{"id":"b"}],"next":"b"}`)
 		case "b":
-			_, _ = io.WriteString(w, `{"items":["c"]}`)
+			_, _ = io.WriteString(w, `{"items":[{"id":"c"}]}`)
 		}
 	})
-	query := url.Values{"limit": {"2"}}
-	got, err := client.All[string](t.Context(), open(t, s.ca(), s.addr()), "/v1/x", query)
-	if diff := cmp.Diff([]string{"a", "b", "c"}, got); err != nil || diff != "" {
-		t.Errorf("%v %s", err, diff)
+	c := open(t, s.ca(), s.addr())
+	for name, test := range map[string]struct {
+		cursor, wantCursor string
+		limit              int
+		want               []fleet.TenantID
+	}{
+		"all":    {want: []fleet.TenantID{"a", "b", "c"}},
+		"limit":  {limit: 2, want: []fleet.TenantID{"a", "b"}, wantCursor: "b"},
+		"cursor": {cursor: "b", want: []fleet.TenantID{"c"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tenants, err := c.ListTenants(t.Context(), client.Limit(test.limit), client.Cursor(&test.cursor))
+			if err != nil {
+				t.Fatal(err)
+			}
+			var got []fleet.TenantID
+			for _, tenant := range tenants {
+				got = append(got, tenant.ID)
+			}
+			if diff := cmp.Diff(test.want, got); diff != "" {
+				t.Error(diff)
+			}
+			if test.cursor != test.wantCursor {
+				t.Errorf("cursor = %q, want %q", test.cursor, test.wantCursor)
+			}
+		})
 	}
-	if diff := cmp.Diff(url.Values{"limit": {"2"}}, query); diff != "" {
-		t.Errorf("the caller's query was changed: %s", diff)
-	}
-	endless := serve(t, respond(`{"items":["a"],"next":"a"}`))
-	if _, err := client.All[string](t.Context(), open(t, endless.ca(), endless.addr()), "/v1/x", nil); !errors.Is(err, fleet.ErrCorrupt) {
+}
+
+func TestList_RejectsEndlessPages(t *testing.T) {
+	s := serve(t, respond(`{"items":[{"id":"a"}],"next":"a"}`))
+	if _, err := open(t, s.ca(), s.addr()).ListTenants(t.Context()); !errors.Is(err, fleet.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 }

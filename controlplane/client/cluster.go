@@ -63,7 +63,7 @@ func (c *Client) GetBackupStatus(ctx context.Context, opts ...Option) (fleet.Bac
 
 // SaveSnapshot writes a snapshot of the cluster state to w. Store it as a secret.
 func (c *Client) SaveSnapshot(ctx context.Context, w io.Writer) error {
-	return c.Fetch(ctx, "/v1/cluster/snapshot", nil, w)
+	return c.download(ctx, "/v1/cluster/snapshot", nil, w)
 }
 
 // ListIncarnations returns the cluster's incarnations after the first.
@@ -119,11 +119,11 @@ func (c *Client) RestoreSnapshot(ctx context.Context, in SnapshotRestore, opts .
 		return fleet.IncarnationRecord{}, fmt.Errorf("encode statement: %w", err)
 	}
 	r := newRequest(http.MethodPost, "/v1/cluster/restores", nil, nil, opts)
-	raw, err := c.Upload(ctx, r.path, map[string]string{
+	raw, err := c.upload(ctx, r.path, map[string]string{
 		"Content-Type":        snapshot.MediaType,
 		"Content-Digest":      "sha-256=:" + base64.StdEncoding.EncodeToString(in.SHA256) + ":",
 		"Edgefleet-Statement": base64.StdEncoding.EncodeToString(statement),
-	}, in.Snapshot, in.Size, nil)
+	}, in.Snapshot, in.Size)
 	if err != nil {
 		return fleet.IncarnationRecord{}, err
 	}

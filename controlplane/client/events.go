@@ -121,7 +121,7 @@ func (c *Client) QueryEvents(ctx context.Context, tenant fleet.TenantID, q Event
 
 // ExportEvents writes a tenant's events to w, oldest first. After an error, the export is incomplete.
 func (c *Client) ExportEvents(ctx context.Context, tenant fleet.TenantID, q EventExport, w io.Writer) error {
-	return c.Fetch(ctx, pathf("/v1/tenants/%s/events:export", tenant), encodeQuery(q), w)
+	return c.download(ctx, pathf("/v1/tenants/%s/events:export", tenant), encodeQuery(q), w)
 }
 
 // ListAttacks returns a tenant's attacks, most recent hit first.
@@ -161,11 +161,23 @@ func (c *Client) GetAuditKey(ctx context.Context, opts ...Option) (apiv1.AuditKe
 // missed.
 func (c *Client) FollowEvents(ctx context.Context, tenant fleet.TenantID, onError func(error), fn func(fleet.Event) error, opts ...Option) error {
 	r := newRequest(http.MethodGet, pathf("/v1/tenants/%s/events:tail", tenant), nil, nil, opts)
-	return c.Follow(ctx, r.path, nil, onError, func(data []byte) error {
+	return c.follow(ctx, r.path, nil, onError, decodeEvents(r, fn))
+}
+
+// StreamEvents is like [Client.FollowEvents] but does not reconnect. It returns [fleet.ErrUnavailable] when the
+// connection ends.
+func (c *Client) StreamEvents(ctx context.Context, tenant fleet.TenantID, fn func(fleet.Event) error, opts ...Option) error {
+	r := newRequest(http.MethodGet, pathf("/v1/tenants/%s/events:tail", tenant), nil, nil, opts)
+	return c.streamOnce(ctx, r, dataOnly(decodeEvents(r, fn)))
+}
+
+// decodeEvents adapts fn to the data of server-sent events.
+func decodeEvents(r request, fn func(fleet.Event) error) func([]byte) error {
+	return func(data []byte) error {
 		e, err := decode[fleet.Event](r, data)
 		if err != nil {
 			return err
 		}
 		return fn(e)
-	})
+	}
 }

@@ -40,7 +40,7 @@ func (c *Client) GetHost(ctx context.Context, tenant fleet.TenantID, host fleet.
 
 // WatchHost calls fn with a host, and again after each change. See [WatchOptions].
 func (c *Client) WatchHost(ctx context.Context, tenant fleet.TenantID, host fleet.HostName, o WatchOptions, fn func(apiv1.HostView) error, opts ...Option) error {
-	return Watch(ctx, c, pathf("/v1/tenants/%s/hosts/%s", tenant, host), nil, o, fn, opts...)
+	return watch(ctx, c, pathf("/v1/tenants/%s/hosts/%s", tenant, host), nil, o, fn, opts...)
 }
 
 // UpdateHost changes the fields of a host that are set in the request.
@@ -90,7 +90,7 @@ func (c *Client) GetCertificate(ctx context.Context, tenant fleet.TenantID, host
 
 // WatchCertificate calls fn with a host's certificate, and again after each change. See [WatchOptions].
 func (c *Client) WatchCertificate(ctx context.Context, tenant fleet.TenantID, host fleet.HostName, o WatchOptions, fn func(apiv1.CertificateView) error, opts ...Option) error {
-	return Watch(ctx, c, pathf("/v1/tenants/%s/hosts/%s/certificate", tenant, host), nil, o, fn, opts...)
+	return watch(ctx, c, pathf("/v1/tenants/%s/hosts/%s/certificate", tenant, host), nil, o, fn, opts...)
 }
 
 // UploadCertificate replaces a host's certificate with one that the customer provides.

@@ -50,7 +50,7 @@ func (i Internal) ListReleaseFiles(ctx context.Context, opts ...Option) (apiv1.S
 
 // DownloadReleaseFile writes a release file that the responding member stores to w.
 func (i Internal) DownloadReleaseFile(ctx context.Context, digest fleet.Digest, w io.Writer) error {
-	return i.c.Fetch(ctx, pathf("/v1/cluster/release-files/%s", digest), nil, w)
+	return i.c.download(ctx, pathf("/v1/cluster/release-files/%s", digest), nil, w)
 }
 
 // EnrollNode exchanges a node join token for an identity.

@@ -31,7 +31,7 @@ func (c *Client) GetNode(ctx context.Context, id fleet.NodeID, opts ...Option) (
 
 // WatchNode calls fn with a node, and again after each change. See [WatchOptions].
 func (c *Client) WatchNode(ctx context.Context, id fleet.NodeID, o WatchOptions, fn func(apiv1.NodeView) error, opts ...Option) error {
-	return Watch(ctx, c, pathf("/v1/nodes/%s", id), nil, o, fn, opts...)
+	return watch(ctx, c, pathf("/v1/nodes/%s", id), nil, o, fn, opts...)
 }
 
 // UpdateNode changes the fields of a node that are set in the request.

@@ -81,7 +81,7 @@ func TestMethods_MatchOpenAPI(t *testing.T) {
 	called := map[string]bool{}
 	for i := range c.NumMethod() {
 		name, method := c.Type().Method(i).Name, c.Method(i)
-		if slices.Contains([]string{"Close", "Internal", "Do", "Raw", "Download", "Fetch", "Follow", "Stream", "Upload"}, name) {
+		if slices.Contains([]string{"Close", "Internal", "Do", "Raw"}, name) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {

@@ -34,7 +34,7 @@ func (c *Client) PublishRepository(ctx context.Context, in release.Repository, q
 
 // DownloadReleaseFile writes a file of a published release to w. The caller must verify the digest.
 func (c *Client) DownloadReleaseFile(ctx context.Context, digest fleet.Digest, w io.Writer) error {
-	return c.Fetch(ctx, pathf("/v1/release-files/%s", digest), nil, w)
+	return c.download(ctx, pathf("/v1/release-files/%s", digest), nil, w)
 }
 
 // PromoteRelease makes a release available to the node groups of the next ring.
@@ -85,6 +85,6 @@ func (c *Client) WithdrawManagedRelease(ctx context.Context, version string, opt
 // UploadReleaseFile uploads size bytes from body as a file of a release that is about to be published. It is never
 // retried.
 func (c *Client) UploadReleaseFile(ctx context.Context, digest fleet.Digest, body io.ReadSeeker, size int64) error {
-	_, err := c.Upload(ctx, pathf("/v1/release-files/%s", digest), nil, body, size, nil)
+	_, err := c.upload(ctx, pathf("/v1/release-files/%s", digest), nil, body, size)
 	return err
 }

@@ -142,10 +142,10 @@ func TestMutate_MemberExitsAfterRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Get[struct{}](t.Context(), c, "/v1/any", nil); err != nil { // leaves an idle connection
+	if _, err := c.Whoami(t.Context()); err != nil { // leaves an idle connection
 		t.Fatal(err)
 	}
-	if _, err := client.Post[struct{}](t.Context(), c, "/v1/any", struct{}{}); !errors.Is(err, fleet.ErrOutcomeUnknown) {
+	if _, err := c.RotateKEK(t.Context()); !errors.Is(err, fleet.ErrOutcomeUnknown) {
 		t.Errorf("got %v, want ErrOutcomeUnknown", err)
 	}
 }

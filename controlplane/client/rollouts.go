@@ -35,7 +35,7 @@ func (c *Client) GetRollout(ctx context.Context, id string, opts ...Option) (api
 
 // WatchRollout calls fn with a rollout, and again after each change. See [WatchOptions].
 func (c *Client) WatchRollout(ctx context.Context, id string, o WatchOptions, fn func(apiv1.Rollout) error, opts ...Option) error {
-	return Watch(ctx, c, pathf("/v1/rollouts/%s", id), nil, o, fn, opts...)
+	return watch(ctx, c, pathf("/v1/rollouts/%s", id), nil, o, fn, opts...)
 }
 
 // ControlRollout pauses, resumes, throttles, promotes, aborts, retries or rolls back a rollout.

@@ -80,7 +80,7 @@ func (c *Client) GetRulesetStatus(ctx context.Context, tenant fleet.TenantID, q 
 
 // WatchRulesetStatus calls fn with a tenant's ruleset status, and again after each change. See [WatchOptions].
 func (c *Client) WatchRulesetStatus(ctx context.Context, tenant fleet.TenantID, q RulesetStatusOptions, o WatchOptions, fn func(apiv1.RulesetStatus) error, opts ...Option) error {
-	return Watch(ctx, c, pathf("/v1/tenants/%s/ruleset/status", tenant), encodeQuery(q), o, fn, opts...)
+	return watch(ctx, c, pathf("/v1/tenants/%s/ruleset/status", tenant), encodeQuery(q), o, fn, opts...)
 }
 
 // ListRulesetVersions returns the changes to a tenant's rules, newest first.

@@ -23,12 +23,6 @@ import (
 // maxEvent is the maximum size of a server-sent event. The API's events stay below fleet.MaxEventBytes.
 const maxEvent = 1 << 20
 
-// Stream reads server-sent events and passes the data of each to fn, which must not retain it. It returns the error
-// from fn or ctx, or fleet.ErrUnavailable when the connection ends. Use Follow to reconnect automatically.
-func (c *Client) Stream(ctx context.Context, path string, query url.Values, fn func(data []byte) error) error {
-	return c.streamOnce(ctx, newRequest(http.MethodGet, path, query, nil, nil), dataOnly(fn))
-}
-
 // sse is a server-sent event. An idOnly event has no data and only sets the resume position.
 type sse struct {
 	id, event string
@@ -112,16 +106,14 @@ func readEvents(r io.Reader, fn func(sse) error) error {
 // timestamps and reach members in different orders.
 const Overlap = 10 * time.Minute
 
-// maxSeen limits the number of event IDs that Follow retains for deduplication.
+// maxSeen limits the number of event IDs that follow retains for deduplication.
 const maxSeen = 200_000
 
 // reconnectDelay is the delay before a stream is reopened.
 const reconnectDelay = 500 * time.Millisecond
 
-// Follow streams a tenant's events to fn until ctx is done. It reconnects across members and deduplicates events. If
-// onError is not nil, it is called for each disconnect and each gap that a member reports. Events that reach the
-// members during a disconnect, more than Overlap after their timestamp, are missed.
-func (c *Client) Follow(ctx context.Context, path string, query url.Values, onError func(error), fn func(data []byte) error) error {
+// follow passes the data of each event at path to fn, which must not retain it. See Client.FollowEvents.
+func (c *Client) follow(ctx context.Context, path string, query url.Values, onError func(error), fn func(data []byte) error) error {
 	f := &follower{seen: map[string]int64{}, fn: fn, onError: onError}
 	rotated := *c
 	for {

@@ -27,7 +27,7 @@ func TestStream_StopsOnCallbackError(t *testing.T) {
 	})
 	errStop := errors.New("enough")
 	var got []string
-	err := open(t, s.ca(), closedAddr(t), s.addr()).Stream(t.Context(), "/v1/x", nil, func(data []byte) error {
+	err := client.Stream(t.Context(), open(t, s.ca(), closedAddr(t), s.addr()), "/v1/x", func(data []byte) error {
 		if got = append(got, string(data)); len(got) == 3 {
 			return errStop
 		}
@@ -45,7 +45,7 @@ func TestStream_Errors(t *testing.T) {
 		<-r.Context().Done()
 	})
 	ctx, cancel := context.WithCancel(t.Context())
-	err := open(t, silent.ca(), silent.addr()).Stream(ctx, "/v1/x", nil, func([]byte) error { cancel(); return nil })
+	err := client.Stream(ctx, open(t, silent.ca(), silent.addr()), "/v1/x", func([]byte) error { cancel(); return nil })
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want context.Canceled", err)
 	}
@@ -57,7 +57,7 @@ func TestStream_Errors(t *testing.T) {
 		},
 	} {
 		s := serve(t, h)
-		if err := open(t, s.ca(), s.addr()).Stream(t.Context(), "/v1/x", nil, func([]byte) error { return nil }); !errors.Is(err, fleet.ErrUnavailable) {
+		if err := client.Stream(t.Context(), open(t, s.ca(), s.addr()), "/v1/x", func([]byte) error { return nil }); !errors.Is(err, fleet.ErrUnavailable) {
 			t.Errorf("%s: got %v, want unavailable", name, err)
 		}
 	}
@@ -65,7 +65,7 @@ func TestStream_Errors(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"status":403,"kind":"denied","detail":"no"}`)
 	})
-	if err := open(t, denied.ca(), denied.addr()).Stream(t.Context(), "/v1/x", nil, nil); !errors.Is(err, fleet.ErrDenied) {
+	if err := client.Stream(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("got %v, want denied", err)
 	}
 }
@@ -137,7 +137,7 @@ func TestFollow_ResumesOnNextMember(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got, errs []string
-	err := open(t, ca, first.addr(), second.addr()).Follow(ctx, "/v1/x", map[string][]string{"host": {"a"}}, func(err error) {
+	err := client.Follow(ctx, open(t, ca, first.addr(), second.addr()), "/v1/x", map[string][]string{"host": {"a"}}, func(err error) {
 		if errs = append(errs, err.Error()); len(errs) == 3 {
 			cancel()
 		}
@@ -168,7 +168,7 @@ func TestFollow_ResumesEmptyStream(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got []string
-	err := open(t, slices.Concat(first.ca(), second.ca()), first.addr(), second.addr()).Follow(ctx, "/v1/x", map[string][]string{"host": {"a"}}, nil, func(data []byte) error {
+	err := client.Follow(ctx, open(t, slices.Concat(first.ca(), second.ca()), first.addr(), second.addr()), "/v1/x", map[string][]string{"host": {"a"}}, nil, func(data []byte) error {
 		got = append(got, string(data))
 		cancel()
 		return nil
@@ -191,7 +191,7 @@ func TestFollow_RetriesRateLimit(t *testing.T) {
 	})
 	errStop := errors.New("enough")
 	other := serve(t, respond("id: 1-n1:b1:1\nevent: event\ndata: x\n\n"))
-	err := open(t, slices.Concat(full.ca(), other.ca()), full.addr(), other.addr()).Follow(t.Context(), "/v1/x", nil, nil, func([]byte) error { return errStop })
+	err := client.Follow(t.Context(), open(t, slices.Concat(full.ca(), other.ca()), full.addr(), other.addr()), "/v1/x", nil, nil, func([]byte) error { return errStop })
 	if !errors.Is(err, errStop) || full.hits.Load() != 1 {
 		t.Errorf("got %v", err)
 	}
@@ -202,12 +202,12 @@ func TestFollow_StopsOnPermanentError(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"status":403,"kind":"denied","detail":"no"}`)
 	})
-	if err := open(t, denied.ca(), denied.addr()).Follow(t.Context(), "/v1/x", nil, nil, nil); !errors.Is(err, fleet.ErrDenied) || denied.hits.Load() != 1 {
+	if err := client.Follow(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil, nil, nil); !errors.Is(err, fleet.ErrDenied) || denied.hits.Load() != 1 {
 		t.Errorf("got %v after %d requests", err, denied.hits.Load())
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	unreachable := closedAddr(t)
-	err := open(t, denied.ca(), unreachable).Follow(ctx, "/v1/x", nil, func(err error) {
+	err := client.Follow(ctx, open(t, denied.ca(), unreachable), "/v1/x", nil, func(err error) {
 		if !strings.Contains(err.Error(), unreachable) {
 			t.Errorf("onError got %v, want the unreachable address", err)
 		}
@@ -218,7 +218,7 @@ func TestFollow_StopsOnPermanentError(t *testing.T) {
 	}
 	errStop := errors.New("enough")
 	plain := serve(t, respond("data: x\n\n"))
-	if err := open(t, plain.ca(), plain.addr()).Follow(t.Context(), "/v1/x", nil, nil, func([]byte) error { return errStop }); !errors.Is(err, errStop) {
+	if err := client.Follow(t.Context(), open(t, plain.ca(), plain.addr()), "/v1/x", nil, nil, func([]byte) error { return errStop }); !errors.Is(err, errStop) {
 		t.Errorf("got %v, want the callback's error", err)
 	}
 }

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,13 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Download streams the response of a GET request to w, with no time or size limit.
-func (c *Client) Download(ctx context.Context, path string, w io.Writer) error {
-	return c.Fetch(ctx, path, nil, w)
-}
-
-// Fetch is like Download but takes query parameters.
-func (c *Client) Fetch(ctx context.Context, path string, query url.Values, w io.Writer) error {
+// download streams the response of a GET request to w, with no time or size limit.
+func (c *Client) download(ctx context.Context, path string, query url.Values, w io.Writer) error {
 	res, err := c.send(ctx, c.stream, newRequest(http.MethodGet, path, query, nil, nil))
 	if err != nil {
 		return err
@@ -33,9 +27,9 @@ func (c *Client) Fetch(ctx context.Context, path string, query url.Values, w io.
 	return nil
 }
 
-// Upload posts size bytes from body and decodes the response into out. It uses the first address that accepts a
+// upload posts size bytes from body and returns the response body. It uses the first address that accepts a
 // connection and never retries.
-func (c *Client) Upload(ctx context.Context, path string, header map[string]string, body io.ReadSeeker, size int64, out any) ([]byte, error) {
+func (c *Client) upload(ctx context.Context, path string, header map[string]string, body io.ReadSeeker, size int64) ([]byte, error) {
 	var last error
 	for i, addr := range c.addrs {
 		if _, err := body.Seek(0, io.SeekStart); err != nil {
@@ -56,11 +50,7 @@ func (c *Client) Upload(ctx context.Context, path string, header map[string]stri
 		res, err := c.stream.Do(req)
 		if err == nil {
 			defer func() { _ = res.Body.Close() }() // the body is fully read or abandoned
-			raw, err := readResponse(res)
-			if err != nil || out == nil {
-				return raw, err
-			}
-			return raw, json.Unmarshal(raw, out)
+			return readResponse(res)
 		}
 		if last = err; ctx.Err() != nil || !notSent(err) {
 			return nil, unreachableError(ctx, c.addrs[:i+1], last)

@@ -78,11 +78,8 @@ const (
 	maxWatchBackoff     = time.Minute
 )
 
-// Watch calls fn with the object at path, and again whenever it changes, until ctx is done or fn returns an error. It
-// fails over when a member is unavailable or rate-limited, and returns other errors, such as not found. Intermediate
-// states between two responses are not reported. The index is reset when the cluster incarnation changes after a
-// restore.
-func Watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error, opts ...Option) error {
+// watch calls fn with the object at path, and again whenever it changes. See WatchOptions.
+func watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error, opts ...Option) error {
 	r := newRequest(http.MethodGet, path, query, nil, opts)
 	w := &watcher{client: *c, path: path, query: query, o: o}
 	w.o.Wait = min(cmp.Or(o.Wait, c.timeout/2), c.timeout/2)
@@ -102,7 +99,7 @@ func Watch[T any](ctx context.Context, c *Client, path string, query url.Values,
 	}
 }
 
-// watcher is the state of a Watch call.
+// watcher is the state of a watch call.
 type watcher struct {
 	client Client
 	path   string

@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -219,15 +218,9 @@ func TestCommands_HaveValidExamples(t *testing.T) {
 }
 
 func TestCommands_CompleteArguments(t *testing.T) {
-	// These commands take a new name, a file (completed by the shell) or one of too many IDs to list.
-	noCompletion := []string{
-		"release rules add", "release rules withdraw",
-		"release key new", "release key init", "release key rotate", "release key sign", "release key show", "release key root", "release add", "release publish", "release withdraw", "release patch add", "release patch withdraw", "release pull", "release export", "release import",
-	}
 	for name, c := range leafCommands(t) {
-		_, args, named := strings.Cut(c.Use, " ")
-		if got := c.ValidArgsFunction != nil; named && got == slices.Contains(noCompletion, name) {
-			t.Errorf("%s %s: has completion = %v, want the opposite", name, args, got)
+		if _, args, ok := strings.Cut(c.Use, " "); ok && c.ValidArgsFunction == nil {
+			t.Errorf("%s %s declares no completion: set ValidArgsFunction, if only to cobra.NoFileCompletions", name, args)
 		}
 	}
 }

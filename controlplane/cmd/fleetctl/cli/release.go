@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,7 +32,7 @@ func (a *app) releaseAdd() *cobra.Command {
 	var until string
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE VERSION", Short: "Add a release to a release list for signing", Args: exactArgs("FILE", "VERSION"),
+		Use: "add FILE VERSION", Short: "Add a release to a release list for signing", Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
 		Long: "Add a release to the release list in FILE for signing. This command works offline.\n\n" +
 			"--follows lists the versions that can upgrade directly. Other nodes must upgrade to one of them first.",
 		Example: "  fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json,provenance.json",
@@ -99,7 +97,7 @@ func hashFile(path string) (c fleet.Content, err error) {
 
 func (a *app) releasePublish() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"),
+		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Publish a signed release list and upload the binaries, attachments and managed rules that it references.\n" +
 			"New managed rules are validated first. Nodes run a release only after a rollout. Publishing is\n" +
 			"idempotent, so an interrupted publish can be rerun.",
@@ -157,21 +155,15 @@ func (a *app) publish(ctx context.Context, s *session, path string, r release.Re
 		if !slices.Contains(referenced, f.Content) {
 			return fleet.Invalid("file", "no release in %s references the file with digest %s: add it with 'fleetctl release add', or omit it", path, f.Digest.Short())
 		}
-		if _, err := s.Upload(ctx, apiPath("release-files", string(f.Digest)), nil, f.body, f.Size, nil); err != nil {
+		if err := s.UploadReleaseFile(ctx, f.Digest, f.body, f.Size); err != nil {
 			return err
 		}
 	}
-	query := url.Values{}
-	if reset {
-		query.Set("reset", "true")
-	}
-	raw, err := s.Raw(ctx, http.MethodPost, apiPath("releases"), query, r)
+	p, err := s.PublishRepository(ctx, r, client.PublishOptions{Reset: reset}, s.record)
 	if err != nil {
 		return err
 	}
-	return printResponse(a, raw, func(p release.Summary) error {
-		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' or 'fleetctl ruleset list' shows it as available", releaseNames(p.Releases, p.Rules))
-	})
+	return s.report("published: %s; a release can be deployed once 'fleetctl release list' or 'fleetctl ruleset list' shows it as available", releaseNames(p.Releases, p.Rules))
 }
 
 // releaseNames formats the versions of binary releases and managed rules as one list.
@@ -186,15 +178,15 @@ func releaseNames(binaries, rules []string) string {
 func (a *app) releaseList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List binary releases", Example: "  fleetctl release list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListReleases(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r apiv1.NodeRelease) []any {
+			return printTable(s, items, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r apiv1.NodeRelease) []any {
 				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), joinComma(r.UpgradesFrom), joinComma(slices.Sorted(maps.Keys(r.Binaries))), a.endOfLifeText(r.SupportedUntil), r.Ring}
 			})
-		},
+		}),
 	}
 }
 
@@ -214,20 +206,16 @@ func (a *app) releaseShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show VERSION", Short: "Show a release and its files", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Example: "  fleetctl release show 1.4.2",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			all, err := s.ListReleases(cmd.Context())
 			if err != nil {
 				return err
 			}
-			all, err := client.Get[apiv1.Page[apiv1.NodeRelease]](cmd.Context(), s.Client, apiPath("releases"), nil)
-			if err != nil {
-				return err
-			}
-			i := slices.IndexFunc(all.Items, func(r apiv1.NodeRelease) bool { return r.Version == args[0] })
+			i := slices.IndexFunc(all, func(r apiv1.NodeRelease) bool { return r.Version == args[0] })
 			if i < 0 {
 				return fleet.NewError(fleet.ErrNotFound, "version", "release %s not found: see 'fleetctl release list'", args[0])
 			}
-			r := all.Items[i]
+			r := all[i]
 			if a.isJSON() {
 				return a.printValue(r)
 			}
@@ -249,14 +237,14 @@ func (a *app) releaseShow() *cobra.Command {
 				t.row(name, fmt.Sprintf("%s, %d bytes", r.Attachments[name].Digest, r.Attachments[name].Size))
 			}
 			return t.flush()
-		},
+		}),
 	}
 }
 
 func (a *app) releaseWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE VERSION", Short: "Withdraw a release from a release list", Args: exactArgs("FILE", "VERSION"),
+		Use: "withdraw FILE VERSION", Short: "Withdraw a release from a release list", Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
 		Long: "Remove a release from the release list in FILE. Once the list is signed and published, no node installs\n" +
 			"the release or rolls back to it. Nodes that already run it continue until the next rollout.",
 		Example: "  fleetctl release withdraw releases.json 1.4.2",
@@ -286,23 +274,20 @@ func (a *app) releaseEOL() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), apiv1.ReleaseEndOfLife{At: end}, func(release.Summary) error {
-			return a.printLine("release %s is supported until %s", args[0], a.endOfLifeText(end))
-		})
+		if _, err := s.SetReleaseEndOfLife(cmd.Context(), args[0], apiv1.ReleaseEndOfLife{At: end}, s.record); err != nil {
+			return err
+		}
+		return s.report("release %s is supported until %s", args[0], a.endOfLifeText(end))
 	}
 	return cmd
 }
 
 func (a *app) releasePull() *cobra.Command {
 	return &cobra.Command{
-		Use: "pull FILE", Short: "Download the published release list for editing", Args: exactArgs("FILE"),
+		Use: "pull FILE", Short: "Download the published release list for editing", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Example: "  fleetctl release pull releases.json",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
-				return err
-			}
-			r, err := client.Get[release.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.GetRepository(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -310,14 +295,15 @@ func (a *app) releasePull() *cobra.Command {
 				return err
 			}
 			return a.printWritten(args[0], r)
-		},
+		}),
 	}
 }
 
 // completeReleases completes binary release versions.
 func (a *app) completeReleases(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := a.session()
-	return complete(cmd, s, err, func() listing { return listing{path: "/v1/releases"} }, "version")
+	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeRelease, error) {
+		return s.ListReleases(ctx, limit)
+	}, func(v apiv1.NodeRelease) string { return v.Version })
 }
 
 func (a *app) releasePromote() *cobra.Command {
@@ -330,15 +316,13 @@ func (a *app) releasePromote() *cobra.Command {
 		Example: "  fleetctl release promote 1.4.2 --reason 'a week on our own sites'",
 	}
 	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		p, err := s.PromoteRelease(cmd.Context(), args[0], in, s.record)
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "promote"), in, func(p release.Summary) error {
-			return a.printLine("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP", args[0], p.Promotions[args[0]].Ring)
-		})
-	}
+		return s.report("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP", args[0], p.Promotions[args[0]].Ring)
+	})
 	return cmd
 }
 
@@ -373,31 +357,29 @@ func (a *app) findingAdd() *cobra.Command {
 	}
 	cmd.Flags().StringVar((*string)(&in.Severity), "severity", "", "severity: critical, high, medium or low")
 	cmd.Flags().StringVar(&in.Note, "note", "", "additional details")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+		in.Release, in.Name = args[0], strings.ToLower(args[1])
+		f, err := s.AddFinding(cmd.Context(), in, s.record)
 		if err != nil {
 			return err
 		}
-		in.Release, in.Name = args[0], strings.ToLower(args[1])
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-findings"), in, func(f fleet.ReleaseFinding) error {
-			return a.printLine("%s is open", f)
-		})
-	}
+		return s.report("%s is open", f)
+	})
 	return cmd
 }
 
 func (a *app) findingList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List release findings", Example: "  fleetctl release finding list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListFindings(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("release-findings")}, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"}, func(f fleet.ReleaseFinding) []any {
+			return printTable(s, items, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"}, func(f fleet.ReleaseFinding) []any {
 				return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.CloseReason, f.Note}
 			})
-		},
+		}),
 	}
 }
 
@@ -405,15 +387,13 @@ func (a *app) findingClose() *cobra.Command {
 	return &cobra.Command{
 		Use: "close VERSION NAME", Short: "Close a finding", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
 		Example: "  fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			f, err := s.CloseFinding(cmd.Context(), args[0], strings.ToLower(args[1]), s.record)
 			if err != nil {
 				return err
 			}
-			return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-findings", args[0], strings.ToLower(args[1]), "close"), nil, func(f fleet.ReleaseFinding) error {
-				return a.printLine("%s is closed", f)
-			})
-		},
+			return s.report("%s is closed", f)
+		}),
 	}
 }
 
@@ -428,7 +408,7 @@ func (a *app) releasePatchAdd() *cobra.Command {
 	var severity fleet.FindingSeverity
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"),
+		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"), ValidArgsFunction: completeFiles,
 		Long: "Add a patch plan to the release list in FILE for signing. This command works offline.\n\n" +
 			"Nodes install only the listed packages. If a dependency is missing, they reject the plan and report it.",
 		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
@@ -463,7 +443,7 @@ func (a *app) releasePatchAdd() *cobra.Command {
 func (a *app) releasePatchWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"),
+		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"), ValidArgsFunction: completeFiles,
 		Example: "  fleetctl release patch withdraw releases.json 2027-07-openssl",
 	}
 	expiresFlag(cmd, &expires)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
@@ -28,16 +27,12 @@ const (
 
 func (a *app) releaseExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export FILE", Short: "Export all releases for an air-gapped installation", Args: exactArgs("FILE"),
+		Use: "export FILE", Short: "Export all releases for an air-gapped installation", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Write the signed release list and all release files to a tar archive for an air-gapped installation.\n" +
 			"The archive contains no secrets, and 'fleetctl release import' detects any modification.",
 		Example: "  fleetctl release export edgefleet-releases.tar",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.session()
-			if err != nil {
-				return err
-			}
-			r, err := client.Get[release.Repository](cmd.Context(), s.Client, apiPath("releases", "repository"), nil)
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
+			r, err := s.GetRepository(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -45,7 +40,7 @@ func (a *app) releaseExport() *cobra.Command {
 				return err
 			}
 			return a.printWritten(args[0], r)
-		},
+		}),
 	}
 }
 
@@ -82,7 +77,7 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r release.Reposit
 
 func (a *app) releaseImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FILE", Short: "Verify and publish an exported release bundle", Args: exactArgs("FILE"),
+		Use: "import FILE", Short: "Verify and publish an exported release bundle", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Verify and publish a bundle from 'fleetctl release export'. It is verified against the published list\n" +
 			"or, on the first import, against the root metadata that your nodes trust (updates_root_file).\n\n" +
 			"The list must contain this control plane's online key. Send the output of\n" +
@@ -124,7 +119,7 @@ func (a *app) trustedRoot(ctx context.Context, s *session, path string) ([]byte,
 	if path != "" {
 		return a.readFile("trust", path)
 	}
-	r, err := client.Get[release.Repository](ctx, s.Client, apiPath("releases", "repository"), nil)
+	r, err := s.GetRepository(ctx)
 	if errors.Is(err, fleet.ErrNotFound) {
 		return nil, fleet.Invalid("trust", "no published releases to verify the bundle against: pass your nodes' root metadata with --trust FILE")
 	}

@@ -7,15 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/controlplane/apiv1"
-	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
@@ -29,7 +26,7 @@ func (a *app) releaseKey() *cobra.Command {
 
 func (a *app) releaseKeyNew() *cobra.Command {
 	return &cobra.Command{
-		Use: "new FILE", Short: "Generate a signing key", Args: exactArgs("FILE"),
+		Use: "new FILE", Short: "Generate a signing key", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Generate a release signing key. The private key is written to FILE (mode 0600) and should be kept\n" +
 			"offline. The public key is printed for use with 'init' and 'rotate'.",
 		Example: "  fleetctl release key new signer1.key",
@@ -45,23 +42,24 @@ func (a *app) releaseKeyOnline() *cobra.Command {
 		Example: "  fleetctl release key online\n  fleetctl release key online --new --reason 'ticket 7'",
 	}
 	regenerate := cmd.Flags().Bool("new", false, "generate a new online key")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := a.session()
+	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+		if !*regenerate {
+			keys, err := s.ListReleaseKeys(cmd.Context(), s.recordItems)
+			switch {
+			case err != nil:
+				return err
+			case len(keys) > 0 && a.isJSON():
+				return a.printJSON(s.items[0])
+			case len(keys) > 0:
+				return a.printLine("%s", keys[0].Key)
+			}
+		}
+		k, err := s.CreateReleaseKey(cmd.Context(), s.record)
 		if err != nil {
 			return err
 		}
-		show := func(k apiv1.ReleaseKey) error { return a.printLine("%s", k.Key) }
-		if !*regenerate {
-			list, err := client.Get[apiv1.Page[json.RawMessage]](cmd.Context(), s.Client, apiPath("release-keys"), nil)
-			if err != nil {
-				return err
-			}
-			if len(list.Items) > 0 {
-				return printResponse(a, list.Items[0], show)
-			}
-		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-keys"), nil, show)
-	}
+		return s.report("%s", k.Key)
+	})
 	return cmd
 }
 
@@ -112,7 +110,7 @@ func (f *signersFlags) roles(before release.Roles) (release.Roles, error) {
 func (a *app) releaseKeyInit() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"),
+		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Create a release list in a new file and set its signers. It is the nodes' root of trust: install them\n" +
 			"with the output of 'fleetctl release key root'. The file has no secrets and belongs in version control.",
 		Example: "  fleetctl release key init releases.json --signer $KEY1 --signer $KEY2 --signer $KEY3 --threshold 2 --online $ONLINE",
@@ -145,7 +143,7 @@ func (a *app) releaseKeyInit() *cobra.Command {
 func (a *app) releaseKeyRotate() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"),
+		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Replace the signers. List all signers, not only the new ones. Omitted settings are unchanged, so\n" +
 			"without flags the current signers are extended by a year.\n\n" +
 			"The change needs a threshold of both the old and the new signers. After 'fleetctl release publish',\n" +
@@ -171,7 +169,7 @@ func (a *app) releaseKeyRotate() *cobra.Command {
 
 func (a *app) releaseKeySign() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sign FILE", Short: "Sign a release list", Args: exactArgs("FILE"),
+		Use: "sign FILE", Short: "Sign a release list", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long:    "Sign a release list and its signer roles. Review it first with 'fleetctl release key show'.",
 		Example: "  fleetctl release key sign releases.json --key signer1.key",
 	}
@@ -195,7 +193,7 @@ func (a *app) releaseKeySign() *cobra.Command {
 
 func (a *app) releaseKeyShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show FILE", Short: "Show a release list and its missing signatures", Args: exactArgs("FILE"),
+		Use: "show FILE", Short: "Show a release list and its missing signatures", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Example: "  fleetctl release key show releases.json",
 		RunE: func(_ *cobra.Command, args []string) error {
 			r, err := a.readRepository(args[0])
@@ -239,7 +237,7 @@ func (a *app) releaseKeyShow() *cobra.Command {
 
 func (a *app) releaseKeyRoot() *cobra.Command {
 	return &cobra.Command{
-		Use: "root FILE", Short: "Print the root metadata for node configuration", Args: exactArgs("FILE"),
+		Use: "root FILE", Short: "Print the root metadata for node configuration", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
 		Long: "Print the root metadata of a release list, which names the authorized signers. New nodes need it in\n" +
 			"their updates_root_file. Existing nodes follow key rotations automatically.",
 		Example: "  fleetctl release key root releases.json > root.json",

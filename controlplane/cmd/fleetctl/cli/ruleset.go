@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"reflect"
 	"slices"
@@ -248,19 +247,19 @@ func (a *app) rulesetRestore() *cobra.Command {
 func (a *app) rulesetList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List managed rules releases", Example: "  fleetctl ruleset list", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.session()
+		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
+			items, err := s.ListManagedReleases(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "AVAILABLE", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r apiv1.ManagedRelease) []any {
+			return printTable(s, items, []string{"VERSION", "DIGEST", "AVAILABLE", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r apiv1.ManagedRelease) []any {
 				withdrawn := ""
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
 				}
 				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), a.age(r.PublishedAt), joinComma(r.Groups), joinComma(r.CanaryGroups), withdrawn}
 			})
-		},
+		}),
 	}
 }
 
@@ -299,9 +298,10 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets", args[0], "withdraw"), nil, func(fleet.Withdrawal) error {
-			return a.printLine("release %s withdrawn", args[0])
-		})
+		if _, err := s.WithdrawManagedRelease(cmd.Context(), args[0], s.record); err != nil {
+			return err
+		}
+		return s.report("release %s withdrawn", args[0])
 	}
 	return cmd
 }

@@ -48,7 +48,7 @@ var DataClasses = []DataClass{
 		{Name: "endpoints.method", Description: "HTTP method, such as GET"},
 		{Name: "endpoints.path", Description: "path pattern; * replaces segments that fewer than three clients sent or that do not resemble a name"},
 		{Name: "endpoints.requests", Description: "number of legitimate requests"},
-		{Name: "endpoints.hasty", Description: "number of those requests that exceeded a human request rate"},
+		{Name: "endpoints.rate_exceeded", Description: "number of those requests that exceeded a human request rate"},
 		{Name: "endpoints.parameters.point", Description: "name of a parameter that at least three clients sent"},
 		{Name: "endpoints.parameters.numbers", Description: "number of numeric values"},
 		{Name: "endpoints.parameters.words", Description: "number of single-word values"},

@@ -33,55 +33,120 @@ var allowedImports = map[string][]string{
 
 	testSupport: {},
 
-	"controlplane/command":      {"fleet"},
-	"controlplane/state":        {"fleet"},
-	"controlplane/fsm":          {"fleet", "controlplane/hoststate", "controlplane/command", "controlplane/state"},
-	"controlplane/pacing":       {},
-	"controlplane/consensus":    {"fleet", "observability", "tls", "controlplane/pacing", "controlplane/command", "controlplane/state", "controlplane/fsm"},
-	"controlplane/leader":       {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/apiv1"},
-	"controlplane/delivery":     {"fleet", "tls", "controlplane/state"},
-	"controlplane/keys":         {"fleet", "tls"},
-	"controlplane/apiv1":        {"fleet"},
-	"controlplane/hoststate":    {"fleet"},
-	"controlplane/client":       {"fleet", "controlplane/apiv1"},
-	"controlplane/backup":       {"fleet", "observability", "tls", "controlplane/pacing", "controlplane/keys", "controlplane/state", "controlplane/datadir"},
-	"controlplane/bus":          {"fleet", "observability", "tls", "controlplane/state"},
-	"controlplane/blobs":        {"fleet", "controlplane/hoststate", "tls", "controlplane/keys", "controlplane/state"},
-	"controlplane/audit":        {"fleet", "observability", "controlplane/state"},
-	"controlplane/dns":          {"fleet", "controlplane/hoststate", "observability", "controlplane/state"},
-	"controlplane/events":       {"fleet", "observability"},
-	"controlplane/releases":     {"fleet", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/keys", "controlplane/state"},
-	"controlplane/datadir":      {"fleet", "tls", "controlplane/keys"},
-	"controlplane/membership":   {"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/client", "controlplane/command", "controlplane/consensus", "controlplane/fsm", "controlplane/leader", "controlplane/state"},
-	"controlplane/peers":        {"fleet", "controlplane/apiv1", "controlplane/client", "controlplane/events", "controlplane/state"},
-	"controlplane/checks":       {"fleet", "observability", "controlplane/apiv1", "controlplane/state"},
-	"controlplane/keys/kek":     {"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/keys", "controlplane/state"},
-	"controlplane/dns/zone":     {"fleet", "observability", "controlplane/apiv1", "controlplane/dns", "controlplane/state"},
-	"controlplane/recovery":     {"fleet", "observability", "controlplane/api", "controlplane/backup", "controlplane/command", "controlplane/consensus", "controlplane/datadir", "controlplane/fsm", "controlplane/leader", "controlplane/state"},
-	"controlplane/drill":        {"fleet", "observability", "tls", "controlplane/backup", "controlplane/command", "controlplane/consensus", "controlplane/datadir", "controlplane/fsm", "controlplane/keys", "controlplane/leader", "controlplane/membership", "controlplane/recovery", "controlplane/state"},
-	"controlplane/usage":        {"fleet"},
-	"controlplane/discovery":    {"fleet", "observability", "controlplane/state"},
-	"deploy/faulttest":          {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "deploy", "controlplane/membership", "controlplane/api/server"},
-	"controlplane/api/server":   {"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/command", "controlplane/state"},
-	"controlplane/api":          {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/keys", "controlplane/backup", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/api/server"},
-	"controlplane":              {"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup", "controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/discovery", "controlplane/releases", "controlplane/api", "controlplane/datadir", "controlplane/membership", "controlplane/peers", "controlplane/checks", "controlplane/keys/kek", "controlplane/dns/zone", "controlplane/recovery", "controlplane/drill", "controlplane/api/server"},
-	"controlplane/cmd":          {"fleet", "observability", "controlplane", "controlplane/api", "controlplane/keys/kek", "controlplane/recovery"},
+	"controlplane/command": {"fleet"},
+	"controlplane/state":   {"fleet"},
+	"controlplane/fsm":     {"fleet", "controlplane/hoststate", "controlplane/command", "controlplane/state"},
+	"controlplane/pacing":  {},
+	"controlplane/consensus": {
+		"fleet", "observability", "tls", "controlplane/pacing", "controlplane/command", "controlplane/state",
+		"controlplane/fsm",
+	},
+	"controlplane/leader": {
+		"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command",
+		"controlplane/state", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/apiv1",
+	},
+	"controlplane/delivery":  {"fleet", "tls", "controlplane/state"},
+	"controlplane/keys":      {"fleet", "tls"},
+	"controlplane/apiv1":     {"fleet"},
+	"controlplane/hoststate": {"fleet"},
+	"controlplane/client":    {"fleet", "controlplane/apiv1"},
+	"controlplane/backup": {
+		"fleet", "observability", "tls", "controlplane/pacing", "controlplane/keys", "controlplane/state",
+		"controlplane/datadir",
+	},
+	"controlplane/bus":    {"fleet", "observability", "tls", "controlplane/state"},
+	"controlplane/blobs":  {"fleet", "controlplane/hoststate", "tls", "controlplane/keys", "controlplane/state"},
+	"controlplane/audit":  {"fleet", "observability", "controlplane/state"},
+	"controlplane/dns":    {"fleet", "controlplane/hoststate", "observability", "controlplane/state"},
+	"controlplane/events": {"fleet", "observability"},
+	"controlplane/releases": {
+		"fleet", "controlplane/apiv1", "controlplane/client", "controlplane/blobs", "controlplane/keys", "controlplane/state",
+	},
+	"controlplane/datadir": {"fleet", "tls", "controlplane/keys"},
+	"controlplane/membership": {
+		"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/client", "controlplane/command",
+		"controlplane/consensus", "controlplane/fsm", "controlplane/leader", "controlplane/state",
+	},
+	"controlplane/peers": {
+		"fleet", "controlplane/apiv1", "controlplane/client", "controlplane/events", "controlplane/state",
+	},
+	"controlplane/checks": {"fleet", "observability", "controlplane/apiv1", "controlplane/state"},
+	"controlplane/keys/kek": {
+		"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/keys", "controlplane/state",
+	},
+	"controlplane/dns/zone": {"fleet", "observability", "controlplane/apiv1", "controlplane/dns", "controlplane/state"},
+	"controlplane/recovery": {
+		"fleet", "observability", "controlplane/api", "controlplane/backup", "controlplane/command",
+		"controlplane/consensus", "controlplane/datadir", "controlplane/fsm", "controlplane/leader", "controlplane/state",
+	},
+	"controlplane/drill": {
+		"fleet", "observability", "tls", "controlplane/backup", "controlplane/command", "controlplane/consensus",
+		"controlplane/datadir", "controlplane/fsm", "controlplane/keys", "controlplane/leader",
+		"controlplane/membership", "controlplane/recovery", "controlplane/state",
+	},
+	"controlplane/usage":     {"fleet"},
+	"controlplane/discovery": {"fleet", "observability", "controlplane/state"},
+	"deploy/faulttest": {
+		"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state",
+		"controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/apiv1",
+		"controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "deploy",
+		"controlplane/membership", "controlplane/api/server",
+	},
+	"controlplane/api/server": {
+		"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/command", "controlplane/state",
+	},
+	"controlplane/api": {
+		"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command",
+		"controlplane/state", "controlplane/keys", "controlplane/backup", "controlplane/apiv1", "controlplane/client",
+		"controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery",
+		"controlplane/usage", "controlplane/audit", "controlplane/api/server",
+	},
+	"controlplane": {
+		"fleet", "controlplane/hoststate", "observability", "rollout", "tls", "controlplane/command",
+		"controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup",
+		"controlplane/leader", "controlplane/apiv1", "controlplane/client", "controlplane/bus", "controlplane/blobs",
+		"controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit",
+		"controlplane/discovery", "controlplane/releases", "controlplane/api", "controlplane/datadir",
+		"controlplane/membership", "controlplane/peers", "controlplane/checks", "controlplane/keys/kek",
+		"controlplane/dns/zone", "controlplane/recovery", "controlplane/drill", "controlplane/api/server",
+	},
+	"controlplane/cmd": {
+		"fleet", "observability", "controlplane", "controlplane/api", "controlplane/keys/kek", "controlplane/recovery",
+	},
 	"controlplane/cmd/fleetctl": {"fleet", "controlplane/apiv1", "controlplane/client"},
 
 	"edgenode": {"fleet", "observability", "tls"},
 	"deploy":   {"fleet", "observability", "tls", "controlplane/apiv1", "controlplane/client"},
 
-	"loadtest": {"fleet", "observability", "tls", "controlplane", "controlplane/apiv1", "controlplane/client", "controlplane/state", "controlplane/consensus", "controlplane/fsm", "controlplane/command", "controlplane/events", "edgenode", "deploy"},
+	"loadtest": {
+		"fleet", "observability", "tls", "controlplane", "controlplane/apiv1", "controlplane/client",
+		"controlplane/state", "controlplane/consensus", "controlplane/fsm", "controlplane/command",
+		"controlplane/events", "edgenode", "deploy",
+	},
 }
 
 // deterministic lists the packages whose code runs inside FSM.Apply.
-var deterministic = []string{"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/hoststate"}
+var deterministic = []string{
+	"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state",
+	"controlplane/fsm", "controlplane/hoststate",
+}
 
 // forbiddenDeps maps each exposed binary to the modules that it must not link.
 var forbiddenDeps = map[string][]string{
-	"edgenode/cmd/edgenode":       {"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul", "github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite", module + "/controlplane"},
-	"edgenode/cmd/edgesupervisor": {"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul", "github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite", module + "/controlplane", "github.com/corazawaf/coraza"},
-	"controlplane/cmd/fleetctl":   {"github.com/hashicorp/raft/", "github.com/hashicorp/consul", "github.com/nats-io/nats-server", "github.com/corazawaf/coraza", "github.com/minio", "modernc.org/sqlite"},
+	"edgenode/cmd/edgenode": {
+		"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul",
+		"github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite",
+		module + "/controlplane",
+	},
+	"edgenode/cmd/edgesupervisor": {
+		"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul",
+		"github.com/caddyserver/certmagic", "github.com/mholt/acmez", "github.com/minio", "modernc.org/sqlite",
+		module + "/controlplane", "github.com/corazawaf/coraza",
+	},
+	"controlplane/cmd/fleetctl": {
+		"github.com/hashicorp/raft/", "github.com/hashicorp/consul", "github.com/nats-io/nats-server",
+		"github.com/corazawaf/coraza", "github.com/minio", "modernc.org/sqlite",
+	},
 }
 
 // maxLines is the maximum length of a non-test source file.
@@ -94,7 +159,8 @@ type pkg struct {
 
 func packages(t *testing.T, args ...string) []pkg {
 	t.Helper()
-	out, err := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Doc,Imports,GoFiles,Deps"}, args...)...).Output()
+	out, err := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Doc,Imports,GoFiles,Deps"},
+		args...)...).Output()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
@@ -174,7 +240,10 @@ func TestBinaries_DoNotLinkTestSupport(t *testing.T) {
 }
 
 func TestFSM_IsDeterministic(t *testing.T) {
-	banned := map[string]string{"time.Now": "take the time from the command", "time.Since": "take the time from the command", "rand.": "take randomness from the command"}
+	banned := map[string]string{
+		"time.Now": "take the time from the command", "time.Since": "take the time from the command",
+		"rand.": "take randomness from the command",
+	}
 	for _, p := range packages(t, "./...") {
 		rel := strings.TrimPrefix(p.ImportPath, module+"/")
 		if !slices.Contains(deterministic, rel) {

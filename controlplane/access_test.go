@@ -38,7 +38,8 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		t.Errorf("whoami with the first operator token = %+v, %v", who, err)
 	}
 	for range 3 { // repeat to rule out lucky timing; more rounds would hit the authentication failure limit
-		created, err := op.CreateUser(t.Context(), client.OperatorScope, apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
+		created, err := op.CreateUser(t.Context(), client.OperatorScope,
+			apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -48,9 +49,13 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		}
 		var clients []*client.Client
 		for i := range c.members {
-			clients = append(clients, c.must(client.New(client.Options{Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: tok.Secret})))
+			clients = append(clients,
+				c.must(client.New(client.Options{
+					Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: tok.Secret,
+				})))
 			c.await("the member has replicated the token", func() bool {
-				return clients[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}}, nil, nil) == nil
+				return clients[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}},
+					nil, nil) == nil
 			})
 		}
 		var disabled apiv1.UserRevoked
@@ -62,7 +67,8 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		}
 		for i, cl := range clients {
 			for _, q := range []url.Values{nil, {"consistency": {"stale"}}} {
-				if err := cl.Do(t.Context(), http.MethodGet, "/v1/whoami", q, nil, nil); !errors.Is(err, fleet.ErrUnauthenticated) {
+				if err := cl.Do(t.Context(), http.MethodGet, "/v1/whoami", q, nil, nil); !errors.Is(err,
+					fleet.ErrUnauthenticated) {
 					t.Errorf("member %d, %v: %v", i+1, q, err)
 				}
 			}
@@ -90,7 +96,8 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		stopped := c.members[(lead+1)%3].config.Member
 		carol := newUser(t, c, "carol", fleet.RoleAdministrator)
 		on := true
-		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, apiv1.AccessUpdate{TwoPersonApproval: &on}, nil, client.IfMatchAny()); err != nil {
+		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, apiv1.AccessUpdate{TwoPersonApproval: &on},
+			nil, client.IfMatchAny()); err != nil {
 			t.Fatal(err)
 		}
 		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(stopped), nil, nil, nil)

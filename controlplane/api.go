@@ -26,11 +26,19 @@ func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 		crash = drill.Crash
 	}
 	a := api.New(api.Options{
-		Member: m.config.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.handleReport, SupervisorReport: m.nodes.ReportSupervisor, Files: m.releases.Files, CheckRuleset: m.edgenode.CheckRuleset, Inspect: m.edgenode.Inspect, OriginOutages: m.nodes.UnhealthyOrigins, Uninspected: m.nodes.Uninspected, Checks: m.checker(inspector, budget).Run, PointsToEdge: inspector.PointsToEdge,
-		Callers: m.config.callerLimits(), ReservedNames: m.config.ReservedDomains, Scratch: m.config.DataDir, Forward: m.peers.Transport(), ForwardBlocking: m.peers.BlockingTransport(), ClientCAs: m.identity.ClientRoots, Telemetry: m.tel, Now: time.Now,
-		Recheck: m.recheck, Zone: inspector.Describe, CheckZone: inspector.Check, CertBudget: budget.Usage, Consul: m.consul != nil, Backups: m.backupStatus, Crash: crash, OwnStats: m.localStats, Stats: m.peers.Stats,
-		HealthThresholds: api.HealthThresholds{LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing)},
+		Member: m.config.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.library, Events: m.events,
+		Usage: m.usage, Audit: m.audit,
+		Report: m.handleReport, SupervisorReport: m.nodes.ReportSupervisor, Files: m.releases.Files,
+		CheckRuleset: m.edgenode.CheckRuleset, Inspect: m.edgenode.Inspect, OriginOutages: m.nodes.UnhealthyOrigins,
+		Uninspected: m.nodes.Uninspected, Checks: m.checker(inspector, budget).Run, PointsToEdge: inspector.PointsToEdge,
+		Callers: m.config.callerLimits(), ReservedNames: m.config.ReservedDomains, Scratch: m.config.DataDir,
+		Forward: m.peers.Transport(), ForwardBlocking: m.peers.BlockingTransport(), ClientCAs: m.identity.ClientRoots,
+		Telemetry: m.tel, Now: time.Now,
+		Recheck: m.recheck, Zone: inspector.Describe, CheckZone: inspector.Check, CertBudget: budget.Usage,
+		Consul: m.consul != nil, Backups: m.backupStatus, Crash: crash, OwnStats: m.localStats, Stats: m.peers.Stats,
+		HealthThresholds: api.HealthThresholds{
+			LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing),
+		},
 	})
 	m.serve(ctx, "api", ln, a.HTTPServer(m.identity.APISource))
 	m.components.Start(ctx, "api access", a.Run)

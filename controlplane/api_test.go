@@ -44,7 +44,8 @@ func (c *cluster) enroll(id fleet.NodeID, address string, member int) testNode {
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.PinnedTLS(pin)}))
 	m := testNode{csr: string(csr)}
 	m.EnrollResponse, err = cl.Internal().EnrollNode(t.Context(), fleet.EnrollRequest{
-		Token: tok.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Sent: time.Now().UTC(),
+		Token: tok.Secret, Node: id, CSR: string(csr), HPKE: hpke,
+		Addresses: []netip.Addr{netip.MustParseAddr(address)}, Sent: time.Now().UTC(),
 	})
 	check(t, err)
 	keyPEM, err := mtls.EncodeKey(key)
@@ -69,11 +70,16 @@ func (c *cluster) node(m testNode, member int) *client.Client {
 	c.t.Helper()
 	pool, err := mtls.PoolFromPEM([]byte(m.APICA))
 	check(c.t, err)
-	return c.must(client.New(client.Options{Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.ClientTLS(m.source, pool, "", nil), Timeout: 10 * time.Second}))
+	return c.must(client.New(client.Options{
+		Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.ClientTLS(m.source, pool, "", nil),
+		Timeout: 10 * time.Second,
+	}))
 }
 
 func reportOf(id fleet.NodeID) fleet.Report {
-	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: []fleet.ManifestReport{}}
+	return fleet.Report{
+		Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: []fleet.ManifestReport{},
+	}
 }
 
 func TestAPI_NodeUsesAnyMember(t *testing.T) {
@@ -128,15 +134,18 @@ func TestAPI_TailsEvents(t *testing.T) {
 	}()
 	pool, err := mtls.PoolFromPEM([]byte(m.MemberCA))
 	check(t, err)
-	nc, err := nats.Connect("tls://"+m.Members[0].NATS, nats.Secure(mtls.ClientTLS(m.source, pool, mtls.MemberServerName(m.Cluster), nil)),
-		nats.CustomInboxPrefix(m.Node.InboxPrefix()), nats.RetryOnFailedConnect(true), nats.ReconnectWait(50*time.Millisecond), nats.MaxReconnects(-1))
+	nc, err := nats.Connect("tls://"+m.Members[0].NATS,
+		nats.Secure(mtls.ClientTLS(m.source, pool, mtls.MemberServerName(m.Cluster), nil)),
+		nats.CustomInboxPrefix(m.Node.InboxPrefix()), nats.RetryOnFailedConnect(true),
+		nats.ReconnectWait(50*time.Millisecond), nats.MaxReconnects(-1))
 	check(t, err)
 	defer nc.Close()
 	seq := uint64(0)
 	c.await("an event arrives", func() bool { // publish a new event each time, because the stream may start late
 		seq++
 		e := fleet.Event{
-			ID: fleet.NewEventID("n1", "b1", seq), NodeID: "n1", Boot: "b1", Seq: seq, Time: time.Now().UTC(), Tenant: "red", Host: "api.example.com",
+			ID: fleet.NewEventID("n1", "b1", seq), NodeID: "n1", Boot: "b1", Seq: seq, Time: time.Now().UTC(),
+			Tenant: "red", Host: "api.example.com",
 			Type: fleet.AttackSQLi, Status: fleet.Blocked,
 		}
 		b, err := json.Marshal(fleet.EventMessage{Event: e})
@@ -178,28 +187,36 @@ func TestAPI_DeleteUnresolvableHostRequiresForce(t *testing.T) {
 	created, err := op.CreateToken(t.Context(), "red", apiv1.TokenCreate{})
 	check(t, err)
 	red := c.client(created.Secret)
-	_, err = red.CreateHost(t.Context(), "red", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
+	_, err = red.CreateHost(t.Context(), "red",
+		apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}})
 	check(t, err)
 	force := url.Values{"force": {"true"}}
 	const path = "/v1/tenants/red/hosts/a.example.com"
 	// The only resolver is the edge's DNS server, which cannot resolve example.com.
-	if err := red.Do(t.Context(), http.MethodDelete, path, nil, nil, nil, client.IfMatchAny()); !errors.Is(err, fleet.ErrConflict) {
+	if err := red.Do(t.Context(), http.MethodDelete, path, nil, nil, nil, client.IfMatchAny()); !errors.Is(err,
+		fleet.ErrConflict) {
 		t.Errorf("delete = %v, want ErrConflict", err)
 	}
-	if err := red.Do(t.Context(), http.MethodDelete, path, force, nil, nil, client.IfMatchAny()); !errors.Is(err, fleet.ErrDenied) {
+	if err := red.Do(t.Context(), http.MethodDelete, path, force, nil, nil, client.IfMatchAny()); !errors.Is(err,
+		fleet.ErrDenied) {
 		t.Errorf("forced delete by the tenant = %v, want ErrDenied", err)
 	}
-	if err := op.Do(t.Context(), http.MethodDelete, path, force, nil, nil, client.IfMatchAny()); !errors.Is(err, fleet.ErrInvalid) {
+	if err := op.Do(t.Context(), http.MethodDelete, path, force, nil, nil, client.IfMatchAny()); !errors.Is(err,
+		fleet.ErrInvalid) {
 		t.Errorf("forced delete without a reason = %v, want ErrInvalid", err)
 	}
-	withReason := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, CACert: c.cacert, Token: c.token, Reason: "the customer is gone", Timeout: 10 * time.Second}))
+	withReason := c.must(client.New(client.Options{
+		Addrs: []string{c.members[0].config.APIListen}, CACert: c.cacert, Token: c.token,
+		Reason: "the customer is gone", Timeout: 10 * time.Second,
+	}))
 	check(t, withReason.Do(t.Context(), http.MethodDelete, path, force, nil, nil, client.IfMatchAny()))
 }
 
 func TestAPI_RequiresTLS13(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
-	conn, err := tls.Dial("tcp", c.members[0].config.APIListen, &tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS12, InsecureSkipVerify: true})
+	conn, err := tls.Dial("tcp", c.members[0].config.APIListen,
+		&tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS12, InsecureSkipVerify: true})
 	if err == nil {
 		_ = conn.Close()
 		t.Error("the API accepted TLS 1.2")

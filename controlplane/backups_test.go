@@ -32,11 +32,13 @@ func bucket(t *testing.T) controlplane.Backup {
 	srv := httptest.NewTLSServer(gofakes3.New(mem, gofakes3.WithV4Auth(map[string]string{"key-id": "the-secret"})).Server())
 	t.Cleanup(srv.Close)
 	b := controlplane.Backup{
-		Destination: "https://" + srv.Listener.Addr().String() + "/backups/prod", Region: "us-east-1", Interval: time.Hour, Retain: 3,
+		Destination: "https://" + srv.Listener.Addr().String() + "/backups/prod", Region: "us-east-1",
+		Interval: time.Hour, Retain: 3,
 		CAFile: filepath.Join(t.TempDir(), "ca.crt"), CredentialsFile: filepath.Join(t.TempDir(), "credentials"),
 	}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
-	if err := errors.Join(os.WriteFile(b.CAFile, ca, 0o600), os.WriteFile(b.CredentialsFile, []byte("key-id\nthe-secret\n"), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(b.CAFile, ca, 0o600),
+		os.WriteFile(b.CredentialsFile, []byte("key-id\nthe-secret\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	return b
@@ -58,17 +60,22 @@ func TestBackups_ScheduledAndRestorable(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")
-	c.awaitBackups("no backups are scheduled", func(s fleet.BackupStatus) bool { return s.Destination == "" && s.Member == "m1" })
+	c.awaitBackups("no backups are scheduled", func(s fleet.BackupStatus) bool {
+		return s.Destination == "" && s.Member == "m1"
+	})
 	key, first := c.recoveryKey(), c.members[0].config
 	inBucket := bucket(t)
-	inDirectory := controlplane.Backup{Destination: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Interval: time.Hour, Retain: 3}
+	inDirectory := controlplane.Backup{
+		Destination: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Interval: time.Hour, Retain: 3,
+	}
 	for name, place := range map[string]controlplane.Backup{"a bucket": inBucket, "a directory": inDirectory} {
 		c.members[0].stop(t)
 		c.members = nil
 		first.Backup = place
 		c.run(first)
 		s := c.awaitBackups("a backup exists in "+name, func(s fleet.BackupStatus) bool { return s.Last != nil })
-		if s.Destination != place.Destination || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 || s.Retained[0] != *s.Last {
+		if s.Destination != place.Destination || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 ||
+			s.Retained[0] != *s.Last {
 			t.Errorf("%s: %+v", name, s)
 		}
 	}
@@ -86,7 +93,8 @@ func TestBackups_ScheduledAndRestorable(t *testing.T) {
 			t.Fatalf("%s: %+v, %v", name, e, err)
 		}
 		fresh := newConfig(t, "m7", c.kek)
-		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), recovery.Options{RecoveryKey: key, Now: time.Now()}); err != nil {
+		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file),
+			recovery.Options{RecoveryKey: key, Now: time.Now()}); err != nil {
 			t.Fatal(err)
 		}
 		c.members = nil
@@ -101,7 +109,9 @@ func TestBackups_ScheduledAndRestorable(t *testing.T) {
 // newestBackup reads the only backup directly from the destination.
 func newestBackup(t *testing.T, b controlplane.Backup) []byte {
 	t.Helper()
-	target, err := backup.Location{Destination: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
+	target, err := backup.Location{
+		Destination: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile,
+	}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}

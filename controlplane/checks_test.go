@@ -69,7 +69,8 @@ func TestChecks_UnreachableMembers(t *testing.T) {
 		}
 	}
 	for i := 2; i <= 4; i++ {
-		if name := fmt.Sprintf("ports of m%d", i); !strings.Contains(failed[name], "raft") || !strings.Contains(failed[name], "api") || !strings.Contains(failed[name], "nats") {
+		if name := fmt.Sprintf("ports of m%d", i); !strings.Contains(failed[name], "raft") ||
+			!strings.Contains(failed[name], "api") || !strings.Contains(failed[name], "nats") {
 			t.Errorf("%s: %q", name, failed[name])
 		}
 	}

@@ -164,7 +164,9 @@ func (c *cluster) client(token ...string) *client.Client {
 
 // at returns a client for member i only.
 func (c *cluster) at(i int) *client.Client {
-	return c.must(client.New(client.Options{Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second}))
+	return c.must(client.New(client.Options{
+		Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second,
+	}))
 }
 
 func (c *cluster) must(cl *client.Client, err error) *client.Client {
@@ -275,11 +277,13 @@ func TestCluster_ThreeMembers(t *testing.T) {
 			_, err := one.CreateTenant(t.Context(), apiv1.TenantCreate{ID: "nobody"})
 			return errors.Is(err, fleet.ErrUnavailable) && strings.Contains(err.Error(), "no leader")
 		})
-		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}, nil, nil); err != nil {
+		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", url.Values{"consistency": {"stale"}}, nil,
+			nil); err != nil {
 			t.Errorf("stale read: %v", err)
 		}
 		aged := url.Values{"consistency": {"stale"}, "max_age": {"1ms"}}
-		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", aged, nil, nil); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "last had contact with the leader") {
+		if err := one.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", aged, nil, nil); !errors.Is(err,
+			fleet.ErrUnavailable) || !strings.Contains(err.Error(), "last had contact with the leader") {
 			t.Errorf("stale read with a short max_age: %v", err)
 		}
 		aged.Set("max_age", "1h")
@@ -318,9 +322,15 @@ func TestCluster_TenantIsolation(t *testing.T) {
 		t.Errorf("host is %+v", h)
 	}
 	for desc, call := range map[string]func() error{
-		"another tenant's hosts":  func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/hosts", nil, nil, nil) },
-		"unknown tenant":          func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/green/hosts", nil, nil, nil) },
-		"another tenant's events": func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events", nil, nil, nil) },
+		"another tenant's hosts": func() error {
+			return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/hosts", nil, nil, nil)
+		},
+		"unknown tenant": func() error {
+			return red.Do(t.Context(), http.MethodGet, "/v1/tenants/green/hosts", nil, nil, nil)
+		},
+		"another tenant's events": func() error {
+			return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events", nil, nil, nil)
+		},
 		"another tenant's event tail": func() error {
 			return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events:tail", nil, nil, nil)
 		},
@@ -335,10 +345,12 @@ func TestCluster_TenantIsolation(t *testing.T) {
 			return red.Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, map[string]any{"cordoned": true}, nil)
 		},
 		"create join token": func() error {
-			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil, apiv1.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
+			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil,
+				apiv1.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
 		},
 		"node poll": func() error {
-			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Manifests: []fleet.ManifestReport{}}, nil)
+			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil,
+				fleet.Report{Node: "n1", Manifests: []fleet.ManifestReport{}}, nil)
 		},
 	} {
 		if err := call(); !errors.Is(err, fleet.ErrDenied) {
@@ -371,7 +383,10 @@ func TestCluster_RestartWithoutQuorum(t *testing.T) {
 	for _, m := range c.members {
 		m.stop(t)
 	}
-	leftovers := []string{c.members[1].config.DataDir + "/drill-1/data", c.members[1].config.DataDir + "/upload-2", c.members[1].config.DataDir + "/backup-3"}
+	leftovers := []string{
+		c.members[1].config.DataDir + "/drill-1/data", c.members[1].config.DataDir + "/upload-2",
+		c.members[1].config.DataDir + "/backup-3",
+	}
 	for _, dir := range leftovers { // temporary files of a killed member, which may contain keys
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
@@ -394,11 +409,14 @@ func TestCluster_RestartWithoutQuorum(t *testing.T) {
 	}
 	q := new(dns.Msg)
 	q.SetQuestion("edge.example.", dns.TypeSOA)
-	if a, err := dns.ExchangeContext(t.Context(), q, alone.config.DNSListen); err != nil || a.Rcode != dns.RcodeSuccess || len(a.Answer) == 0 {
+	if a, err := dns.ExchangeContext(t.Context(), q, alone.config.DNSListen); err != nil ||
+		a.Rcode != dns.RcodeSuccess || len(a.Answer) == 0 {
 		t.Errorf("the zone: %v, %v", a, err)
 	}
 	c.run(c.members[0].config)
-	c.await("/readyz reports ready with a second member", func() bool { return strings.Contains(readyz(t, alone), `"ready":true`) })
+	c.await("/readyz reports ready with a second member", func() bool {
+		return strings.Contains(readyz(t, alone), `"ready":true`)
+	})
 }
 
 // readyz returns a member's /readyz body, or "" if the request fails.
@@ -440,7 +458,9 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cl := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil)}))
+	cl := c.must(client.New(client.Options{
+		Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil),
+	}))
 	s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
 	if err != nil || len(s.Members) != 2 {
 		t.Fatalf("members %+v, %v", s.Members, err)
@@ -453,7 +473,9 @@ func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	tenant(t, c.client(), "acme")
 	c.members[0].stop(t)
 	waiting := c.run(cfg)
-	c.await("the member waits for the state", func() bool { return strings.Contains(readyz(t, waiting), "waiting for the cluster") })
+	c.await("the member waits for the state", func() bool {
+		return strings.Contains(readyz(t, waiting), "waiting for the cluster")
+	})
 	waiting.stop(t) // must exit cleanly
 	c.run(c.members[0].config)
 	c.run(cfg)
@@ -491,7 +513,8 @@ func TestJoin_CleansUpOnFailure(t *testing.T) {
 			}
 		}
 		for range 2 {
-			if _, err := controlplane.Join(t.Context(), cfg, "efm1.id.secret.pin", cfg.APIListen); !errors.Is(err, fleet.ErrUnavailable) {
+			if _, err := controlplane.Join(t.Context(), cfg, "efm1.id.secret.pin", cfg.APIListen); !errors.Is(err,
+				fleet.ErrUnavailable) {
 				t.Errorf("existed %v: %v", existed, err)
 			}
 		}
@@ -511,7 +534,8 @@ func TestRemove_PreservesQuorum(t *testing.T) {
 	remove := func(r *runningMember) error {
 		return c.at(lead).Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(r.config.Member), nil, nil, nil)
 	}
-	if err := remove(live); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), string(dead.config.Member)+" cannot be reached") {
+	if err := remove(live); !errors.Is(err, fleet.ErrConflict) ||
+		!strings.Contains(err.Error(), string(dead.config.Member)+" cannot be reached") {
 		t.Errorf("removing a member needed for quorum = %v, want ErrConflict", err)
 	}
 	tenant(t, c.at(lead), "acme")

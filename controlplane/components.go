@@ -119,15 +119,20 @@ func (m *member) startConsensus(ctx context.Context) (err error) {
 // startReleases starts the store of release files and the rollout follower.
 func (m *member) startReleases(ctx context.Context) error {
 	if m.sandbox = releases.ProbeSandbox(); m.sandbox.State != fleet.CheckOK {
-		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail", m.sandbox.Detail)
+		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail",
+			m.sandbox.Detail)
 	}
 	m.releases = releases.NewStore(releases.Options{
 		Member: m.config.Member, Dir: m.dir.Path("releases"),
 		State: m.state, Voters: m.raft.Voters, Peer: m.peers.Client, Logger: m.tel.Logger, Now: utcNow,
 	})
-	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{Path: m.config.Edgenode, State: m.state, Files: m.releases.Files})
+	m.edgenode = releases.NewEdgenode(releases.EdgenodeOptions{
+		Path: m.config.Edgenode, State: m.state, Files: m.releases.Files,
+	})
 	m.components.Start(ctx, "releases", m.releases.Files.Run)
-	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.releases.ListedDigest, Logger: m.tel.Logger, Now: utcNow}
+	m.rollouts = &rollouts.Loop{
+		State: m.state, Proposer: m.raft, Listed: m.releases.ListedDigest, Logger: m.tel.Logger, Now: utcNow,
+	}
 	m.components.Start(ctx, "rollouts", m.rollouts.TrackWaves)
 	return nil
 }
@@ -145,7 +150,9 @@ func (m *member) openKeys(ctx context.Context) (err error) {
 
 func (m *member) startAudit(ctx context.Context) error {
 	var err error
-	m.audit, err = audit.Open(audit.Options{Dir: m.dir.Path("audit"), State: m.state, Fetch: m.peers.AuditSegment, Telemetry: m.tel})
+	m.audit, err = audit.Open(audit.Options{
+		Dir: m.dir.Path("audit"), State: m.state, Fetch: m.peers.AuditSegment, Telemetry: m.tel,
+	})
 	if err != nil {
 		return err
 	}
@@ -157,14 +164,19 @@ func (m *member) startBus(ctx context.Context) error {
 	var err error
 	syncer := &bus.StateSync{Member: m.config.Member, State: m.state, Logger: m.tel.Logger, Health: m.tel.Health}
 	m.bus, err = bus.Open(bus.Options{
-		Dir: m.dir.Path("nats"), Cluster: m.identity.Cluster, Member: m.config.Member, Listen: m.config.NATSListen, RouteListen: m.config.NATSRouteListen,
-		Source: m.identity.Source, MemberCA: m.identity.MemberRoots, ClientCAs: m.identity.ClientRoots, Routes: syncer.Routes(), Telemetry: m.tel, Admit: syncer.AdmitNode, AdmitMember: m.authorize,
+		Dir: m.dir.Path("nats"), Cluster: m.identity.Cluster, Member: m.config.Member, Listen: m.config.NATSListen,
+		RouteListen: m.config.NATSRouteListen,
+		Source:      m.identity.Source, MemberCA: m.identity.MemberRoots, ClientCAs: m.identity.ClientRoots,
+		Routes: syncer.Routes(), Telemetry: m.tel, Admit: syncer.AdmitNode, AdmitMember: m.authorize,
 	})
 	if err != nil {
 		return err
 	}
 	m.components.OnStop("bus", func(context.Context) error { m.bus.Close(); return nil })
-	m.nodes = nodes.New(nodes.Options{State: m.state, Proposer: m.raft, ReapAfter: m.config.ReapAfter, Recheck: m.onHostVisited, Notify: m.notify, Logger: m.tel.Logger, Now: utcNow})
+	m.nodes = nodes.New(nodes.Options{
+		State: m.state, Proposer: m.raft, ReapAfter: m.config.ReapAfter, Recheck: m.onHostVisited, Notify: m.notify,
+		Logger: m.tel.Logger, Now: utcNow,
+	})
 	m.components.Start(ctx, "bus routes", func(ctx context.Context) error { return syncer.SyncRoutes(ctx, m.bus) })
 	m.components.Start(ctx, "bus admission", func(ctx context.Context) error { return syncer.RecheckNodes(ctx, m.bus) })
 	m.usage = usage.New(func(name fleet.HostName) (fleet.TenantID, bool) {
@@ -180,14 +192,17 @@ func (m *member) startEvents(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.events, err = events.Open(events.Options{Dir: m.dir.Path("events"), Postgres: shared, Telemetry: m.tel, Retention: m.config.EventRetention, Days: m.eventDays})
+	m.events, err = events.Open(events.Options{
+		Dir: m.dir.Path("events"), Postgres: shared, Telemetry: m.tel, Retention: m.config.EventRetention, Days: m.eventDays,
+	})
 	if err != nil {
 		return fmt.Errorf("open event store: %w", err)
 	}
 	m.components.OnStop("event store", func(context.Context) error { return m.events.Close() })
 	m.components.Start(ctx, "event retention", m.events.Run)
 	p, err := events.NewProjection(events.ProjectionOptions{
-		Store: m.events, Member: m.config.Member, Voters: m.raft.VoterCount, JetStream: m.bus.JetStream(), Publish: m.bus.Publish, Telemetry: m.tel,
+		Store: m.events, Member: m.config.Member, Voters: m.raft.VoterCount, JetStream: m.bus.JetStream(),
+		Publish: m.bus.Publish, Telemetry: m.tel,
 	})
 	if err != nil {
 		return err
@@ -208,8 +223,13 @@ func (m *member) startNodeService(ctx context.Context) error {
 	}
 	m.components.Start(ctx, "library", func(ctx context.Context) error { return m.library.Run(ctx, m.logDeriveError) })
 	m.rollouts.Sign, m.rollouts.Publish = m.keys.SignAssignment, m.bus.Publish
-	m.canary = rollouts.NewCanaryLoop(rollouts.CanaryOptions{State: m.state, Proposer: m.raft, Library: m.library, RequestReport: m.bus.RequestReport, Telemetry: m.tel, Now: utcNow})
-	m.components.Start(ctx, "bus answers", func(ctx context.Context) error { return m.bus.Serve(ctx, m.library, m.handleReport) })
+	m.canary = rollouts.NewCanaryLoop(rollouts.CanaryOptions{
+		State: m.state, Proposer: m.raft, Library: m.library, RequestReport: m.bus.RequestReport,
+		Telemetry: m.tel, Now: utcNow,
+	})
+	m.components.Start(ctx, "bus answers", func(ctx context.Context) error {
+		return m.bus.Serve(ctx, m.library, m.handleReport)
+	})
 	return nil
 }
 
@@ -225,23 +245,30 @@ func (m *member) openHosts(ctx context.Context) error {
 		return nil
 	}
 	if m.config.ACME.Directory == "" {
-		m.tel.Logger.WarnContext(ctx, "acme.directory is not set, serving only uploaded certificates", "member", m.config.Member)
+		m.tel.Logger.WarnContext(ctx, "acme.directory is not set, serving only uploaded certificates", "member",
+			m.config.Member)
 	}
 	edgeRoots, err := loadRoots("trusted_edge_roots_file", m.config.TrustedEdgeRootsFile)
 	if err != nil {
 		return err
 	}
-	challenges := &hosts.Challenges{State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Now: utcNow, Logger: m.tel.Logger, Servers: m.config.DNS.externalServers()}
+	challenges := &hosts.Challenges{
+		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Now: utcNow, Logger: m.tel.Logger,
+		Servers: m.config.DNS.externalServers(),
+	}
 	cas, err := m.configuredCAs(challenges)
 	if err != nil {
 		return err
 	}
 	if len(cas) > 0 {
-		m.revocations = &hosts.RevocationLoop{State: m.state, Proposer: m.raft, Revoker: hosts.Revokers(cas), Logger: m.tel.Logger, Now: utcNow}
+		m.revocations = &hosts.RevocationLoop{
+			State: m.state, Proposer: m.raft, Revoker: hosts.Revokers(cas), Logger: m.tel.Logger, Now: utcNow,
+		}
 	}
 	m.hosts, err = hosts.New(hosts.Options{
 		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, CAs: cas, Challenges: challenges,
-		Sealer: m.keys.Sealer, Handshake: hosts.NewHandshake(edgeRoots, m.config.EdgeHTTPSPort), Roots: edgeRoots, Telemetry: m.tel,
+		Sealer: m.keys.Sealer, Handshake: hosts.NewHandshake(edgeRoots, m.config.EdgeHTTPSPort), Roots: edgeRoots,
+		Telemetry: m.tel,
 	})
 	return err
 }
@@ -287,7 +314,8 @@ func (m *member) openBackups(context.Context) error {
 		return err
 	}
 	m.backups = backup.NewLoop(backup.LoopOptions{
-		Target: target, Destination: m.config.Backup.Destination, Cluster: m.identity.Cluster, Member: m.config.Member, Interval: m.config.Backup.Interval, Retain: m.config.Backup.Retain,
+		Target: target, Destination: m.config.Backup.Destination, Cluster: m.identity.Cluster, Member: m.config.Member,
+		Interval: m.config.Backup.Interval, Retain: m.config.Backup.Retain,
 		Take: m.snapshotter().WriteThrottled, Scratch: m.config.DataDir, Telemetry: m.tel, Now: utcNow,
 	})
 	return nil
@@ -299,7 +327,12 @@ func (m *member) snapshotter() *backup.Snapshotter {
 
 func (m *member) openIntegrations() {
 	if m.keys != nil {
-		m.integrations = integrations.New(integrations.Options{State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send, Telemetry: m.tel, Now: utcNow})
+		m.integrations = integrations.New(integrations.Options{
+			State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send,
+			Telemetry: m.tel, Now: utcNow,
+		})
 	}
-	m.incidents = integrations.NewIncidentLoop(integrations.IncidentOptions{State: m.state, VendorTenant: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
+	m.incidents = integrations.NewIncidentLoop(integrations.IncidentOptions{
+		State: m.state, VendorTenant: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow,
+	})
 }

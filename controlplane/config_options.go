@@ -47,16 +47,22 @@ func (c Config) advertised() fleet.Member {
 
 // callerLimits returns the API rate and concurrency limits.
 func (c Config) callerLimits() server.Limits {
-	return server.Limits{Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency), Nodes: max(0, c.APINodeConcurrency)}
+	return server.Limits{
+		Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency),
+		Nodes: max(0, c.APINodeConcurrency),
+	}
 }
 
 // openConsensus opens the Raft node of this member.
-func (c Config) openConsensus(t datadir.Identity, allow mtls.Allow, machine raft.FSM, tel *observability.Telemetry) (*consensus.Node, error) {
+func (c Config) openConsensus(
+	t datadir.Identity, allow mtls.Allow, machine raft.FSM, tel *observability.Telemetry,
+) (*consensus.Node, error) {
 	return consensus.Open(consensus.Options{
 		Dir: c.dir().RaftDir(), Member: c.Member, Bind: c.RaftListen, Advertise: c.advertised().Raft,
 		ServerTLS: t.RaftServerTLS(allow),
 		ClientTLS: t.RaftClientTLS(allow),
-		FSM:       machine, Telemetry: tel, ElectionTimeout: c.RaftTimeout, HeartbeatTimeout: c.RaftTimeout, SnapshotBytes: int64(c.SnapshotBytes),
+		FSM:       machine, Telemetry: tel, ElectionTimeout: c.RaftTimeout, HeartbeatTimeout: c.RaftTimeout,
+		SnapshotBytes: int64(c.SnapshotBytes),
 	})
 }
 
@@ -120,7 +126,8 @@ func (d DNS) secondaries() ([]dns.Secondary, error) {
 		}
 		for _, other := range out {
 			if other.Key.Name == key.Name && other.Key != key {
-				return nil, fleet.Invalid("dns.secondaries.tsig_key_file", "two different keys are named %s: use a unique name for each key", key.Name)
+				return nil, fleet.Invalid("dns.secondaries.tsig_key_file",
+					"two different keys are named %s: use a unique name for each key", key.Name)
 			}
 		}
 		out = append(out, dns.Secondary{Addr: addr, Key: key})
@@ -172,9 +179,12 @@ func (a ACME) externalAccount(field string) (*issuance.ExternalAccount, error) {
 	}
 	key, err := os.ReadFile(a.ExternalAccountKeyFile)
 	if err != nil {
-		return nil, fleet.Invalid(field+".external_account_key_file", "%s.external_account_key_file: cannot read the key: %v", field, err)
+		return nil, fleet.Invalid(field+".external_account_key_file",
+			"%s.external_account_key_file: cannot read the key: %v", field, err)
 	}
-	return &issuance.ExternalAccount{KeyID: a.ExternalAccountID, MACKey: strings.TrimRight(strings.TrimSpace(string(key)), "=")}, nil
+	return &issuance.ExternalAccount{
+		KeyID: a.ExternalAccountID, MACKey: strings.TrimRight(strings.TrimSpace(string(key)), "="),
+	}, nil
 }
 
 // loadRoots reads a PEM certificate pool. It returns nil, meaning the system roots, if file is empty.
@@ -208,7 +218,8 @@ func (p EventsPostgres) open() (*events.Postgres, error) {
 	case p.DSNFile != "":
 		info, err := os.Stat(p.DSNFile)
 		if err == nil && info.Size() > maxDSN {
-			return nil, fleet.Invalid("events.postgres.dsn_file", "%s has %d bytes, but a connection string is limited to %d", p.DSNFile, info.Size(), maxDSN)
+			return nil, fleet.Invalid("events.postgres.dsn_file",
+				"%s has %d bytes, but a connection string is limited to %d", p.DSNFile, info.Size(), maxDSN)
 		}
 		var b []byte
 		if err == nil {

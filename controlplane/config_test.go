@@ -34,12 +34,16 @@ type configPage struct {
 
 var configPages = []configPage{
 	{
-		"Control plane members", "`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.", "config.go", "Config",
+		"Control plane members",
+		"`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.",
+		"config.go", "Config",
 		"data_dir: /var/lib/edgefleet/controlplane\nmember: m1\ncluster_zone: edge.example.net\nadvertise: 203.0.113.1\nkek_file: /etc/edgefleet/kek\nacme:\n  directory: https://acme-v02.api.letsencrypt.org/directory\n  email: ops@example.net\n",
 		func(path string) error { _, err := controlplane.LoadConfig(path); return err },
 	},
 	{
-		"Edge nodes", "`edgesupervisor` and its `edgenode` worker read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/config.go", "Config",
+		"Edge nodes",
+		"`edgesupervisor` and its `edgenode` worker read one file, by default `/etc/edgefleet/edge.yaml`.",
+		"../edgenode/config/config.go", "Config",
 		"data_dir: /var/lib/edgefleet/edge\naddresses: [203.0.113.10]\ncontrol_plane: [\"203.0.113.1:8440\", \"203.0.113.2:8440\", \"203.0.113.3:8440\"]\njoin_token_file: /etc/edgefleet/join.token\n",
 		func(path string) error { _, err := config.Load(path); return err },
 	},
@@ -89,7 +93,9 @@ func (p configPage) write(t *testing.T, b *bytes.Buffer) {
 	}
 	s := &source{t: t, structs: map[string]*ast.StructType{}, defaults: map[string]string{}}
 	ast.Inspect(file, s.visit)
-	_, _ = fmt.Fprintf(b, "\n## %s\n\n%s\n\n```yaml\n%s```\n\n| field | type | default | description |\n|---|---|---|---|\n", p.title, p.intro, p.example)
+	_, _ = fmt.Fprintf(b,
+		"\n## %s\n\n%s\n\n```yaml\n%s```\n\n| field | type | default | description |\n|---|---|---|---|\n", p.title,
+		p.intro, p.example)
 	s.rows(b, s.structs[p.root], "", "")
 	if len(s.defaults) > 0 {
 		t.Errorf("%s: defaults for undocumented fields: %v", p.file, s.defaults)
@@ -165,7 +171,10 @@ func (s *source) number(e ast.Expr) (n int64, duration bool) {
 			return n, false
 		}
 	case *ast.SelectorExpr:
-		unit, ok := map[string]time.Duration{"time.Millisecond": time.Millisecond, "time.Second": time.Second, "time.Minute": time.Minute, "time.Hour": time.Hour}[text(e)]
+		unit, ok := map[string]time.Duration{
+			"time.Millisecond": time.Millisecond, "time.Second": time.Second, "time.Minute": time.Minute,
+			"time.Hour": time.Hour,
+		}[text(e)]
 		if ok {
 			return int64(unit), true
 		}
@@ -184,8 +193,10 @@ func (s *source) number(e ast.Expr) (n int64, duration bool) {
 }
 
 var typeNames = map[string]string{
-	"string": "text", "bool": "true or false", "int": "number", "uint16": "number", "time.Duration": "duration", "netip.Addr": "IP address", "netip.Prefix": "network",
-	"fleet.MemberID": "id", "fleet.RegionName": "id", "fleet.TenantID": "id", "fleet.NodeID": "id", "fleet.HostName": "DNS name",
+	"string": "text", "bool": "true or false", "int": "number", "uint16": "number", "time.Duration": "duration",
+	"netip.Addr": "IP address", "netip.Prefix": "network",
+	"fleet.MemberID": "id", "fleet.RegionName": "id", "fleet.TenantID": "id", "fleet.NodeID": "id",
+	"fleet.HostName": "DNS name",
 }
 
 func (s *source) rows(b *bytes.Buffer, st *ast.StructType, goPath, yamlPath string) {

@@ -53,7 +53,10 @@ func (c Config) validate() error {
 	if ip, err := netip.ParseAddr(c.Advertise); err == nil && ip.IsUnspecified() {
 		return fleet.Invalid("advertise", "%s is not a reachable address", ip)
 	}
-	for field, addr := range map[string]string{"api_listen": c.APIListen, "raft_listen": c.RaftListen, "nats_listen": c.NATSListen, "nats_route_listen": c.NATSRouteListen, "dns_listen": c.DNSListen, "admin_listen": c.AdminListen} {
+	for field, addr := range map[string]string{
+		"api_listen": c.APIListen, "raft_listen": c.RaftListen, "nats_listen": c.NATSListen,
+		"nats_route_listen": c.NATSRouteListen, "dns_listen": c.DNSListen, "admin_listen": c.AdminListen,
+	} {
 		if _, port, err := net.SplitHostPort(addr); err != nil || port == "" || port == "0" {
 			return fleet.Invalid(field, "%q is not a valid listen address: use IP:port or :port", addr)
 		}
@@ -70,7 +73,8 @@ func (c Config) validate() error {
 		return err
 	}
 	if c.ACMEFallback.Directory != "" && (c.ACME.Directory == "" || c.ACME.Directory == c.ACMEFallback.Directory) {
-		return fleet.Invalid("acme_fallback.directory", "a fallback CA requires a primary CA with a different directory: set acme.directory")
+		return fleet.Invalid("acme_fallback.directory",
+			"a fallback CA requires a primary CA with a different directory: set acme.directory")
 	}
 	if c.RaftTimeout < 100*time.Millisecond || c.RaftTimeout > 10*time.Second {
 		return fleet.Invalid("raft_timeout", "%s is not between 100ms and 10s", c.RaftTimeout)
@@ -142,7 +146,9 @@ func (a ACME) validate(field string) error {
 		return fleet.Invalid(field+".directory", "%q is not the https URL of an ACME directory", a.Directory)
 	}
 	if (a.ExternalAccountID == "") != (a.ExternalAccountKeyFile == "") {
-		return fleet.Invalid(field+".external_account_id", "external account binding requires both %s.external_account_id and %s.external_account_key_file: set both or neither", field, field)
+		return fleet.Invalid(field+".external_account_id",
+			"external account binding requires both %s.external_account_id and %s.external_account_key_file: set both or neither",
+			field, field)
 	}
 	if len(a.CAA) > maxCAANames {
 		return fleet.Invalid(field+".caa", "%d CAA names exceed the limit of %d", len(a.CAA), maxCAANames)
@@ -154,7 +160,8 @@ func (a ACME) validate(field string) error {
 	}
 	for _, n := range []int{a.Limits.Orders, a.Limits.Failures, a.Limits.Certificates} {
 		if n < -1 {
-			return fleet.Invalid(field+".limits", "%d is not a valid limit: use a positive number, 0 for the default, or -1 for no limit", n)
+			return fleet.Invalid(field+".limits",
+				"%d is not a valid limit: use a positive number, 0 for the default, or -1 for no limit", n)
 		}
 	}
 	return nil
@@ -186,15 +193,19 @@ func (c Config) validateConsul() error {
 		if entry == discovery.SeedConsul && c.Consul.Address == "" {
 			return fleet.Invalid("retry_join", "%q requires consul.address", entry)
 		}
-		if host, port, err := net.SplitHostPort(entry); entry != discovery.SeedConsul && (err != nil || host == "" || port == "" || port == "0") {
-			return fleet.Invalid("retry_join", "%q is not a member API address: use host:port, such as 203.0.113.1:8440, or the keyword %s", entry, discovery.SeedConsul)
+		if host, port, err := net.SplitHostPort(entry); entry != discovery.SeedConsul && (err != nil || host == "" ||
+			port == "" || port == "0") {
+			return fleet.Invalid("retry_join",
+				"%q is not a member API address: use host:port, such as 203.0.113.1:8440, or the keyword %s", entry,
+				discovery.SeedConsul)
 		}
 	}
 	if c.Consul.Address == "" {
 		given := c.Consul
 		given.Tags = nil
 		if want := (Consul{}).withDefaults(); fmt.Sprint(given) != fmt.Sprint(want) || len(c.Consul.Tags) > 0 {
-			return fleet.Invalid("consul.address", "required by the other consul settings: set it to the agent's address, such as 127.0.0.1:8500")
+			return fleet.Invalid("consul.address",
+				"required by the other consul settings: set it to the agent's address, such as 127.0.0.1:8500")
 		}
 		return nil
 	}
@@ -203,8 +214,10 @@ func (c Config) validateConsul() error {
 
 func (c Consul) validate() error {
 	u, err := c.url()
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
-		return fleet.Invalid("consul.address", "%q is not a valid Consul agent address: use host:port or https://host:port", c.Address)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" || u.User != nil || u.RawQuery != "" ||
+		u.Fragment != "" || u.Path != "" && u.Path != "/" {
+		return fleet.Invalid("consul.address",
+			"%q is not a valid Consul agent address: use host:port or https://host:port", c.Address)
 	}
 	a, err := netip.ParseAddr(u.Hostname())
 	local := u.Hostname() == "localhost" || err == nil && a.IsLoopback()
@@ -215,11 +228,13 @@ func (c Consul) validate() error {
 		return fleet.Invalid("consul.cert_file", "cert_file and key_file must be set together")
 	}
 	if c.MemberService == c.NodeService {
-		return fleet.Invalid("consul.node_service", "members and nodes need different service names: choose a name other than %q", c.MemberService)
+		return fleet.Invalid("consul.node_service",
+			"members and nodes need different service names: choose a name other than %q", c.MemberService)
 	}
 	for field, name := range map[string]string{"member_service": c.MemberService, "node_service": c.NodeService} {
 		if fleet.ValidateID("service", fleet.NodeID(name)) != nil {
-			return fleet.Invalid("consul."+field, "%q is not a valid DNS label: use 1 to 63 characters from a-z, 0-9 and '-'", name)
+			return fleet.Invalid("consul."+field,
+				"%q is not a valid DNS label: use 1 to 63 characters from a-z, 0-9 and '-'", name)
 		}
 	}
 	if len(c.Tags) > 16 || slices.ContainsFunc(c.Tags, func(t string) bool { return t == "" || len(t) > 128 }) {
@@ -259,7 +274,8 @@ func (d DNS) validate() error {
 		}
 	}
 	if len(d.RateLimitExempt) > maxRateLimitExempt {
-		return fleet.Invalid("dns.rate_limit_exempt", "%d networks exceed the limit of %d", len(d.RateLimitExempt), maxRateLimitExempt)
+		return fleet.Invalid("dns.rate_limit_exempt", "%d networks exceed the limit of %d", len(d.RateLimitExempt),
+			maxRateLimitExempt)
 	}
 	return d.validatePeers()
 }
@@ -275,7 +291,8 @@ func (d DNS) validatePeers() error {
 			return fleet.Invalid("dns.secondaries.address", "%q is not an IP:port such as 192.0.2.53:53", s.Address)
 		}
 		if s.TSIGKeyFile == "" {
-			return fleet.Invalid("dns.secondaries.tsig_key_file", "secondary %s requires a TSIG key: create a key with tsig-keygen", s.Address)
+			return fleet.Invalid("dns.secondaries.tsig_key_file",
+				"secondary %s requires a TSIG key: create a key with tsig-keygen", s.Address)
 		}
 		if s.Name != "" {
 			if _, err := fleet.ParseHostName(string(s.Name)); err != nil {
@@ -290,7 +307,8 @@ func (d DNS) validatePeers() error {
 		return fleet.Invalid("dns.push.server", "%q is not an IP:port such as 192.0.2.53:53", d.Push.Server)
 	}
 	if d.Push.TSIGKeyFile == "" {
-		return fleet.Invalid("dns.push.tsig_key_file", "updates to %s require a TSIG key: create a key with tsig-keygen", d.Push.Server)
+		return fleet.Invalid("dns.push.tsig_key_file",
+			"updates to %s require a TSIG key: create a key with tsig-keygen", d.Push.Server)
 	}
 	if d.Push.Interval < time.Second || d.Push.Interval > 24*time.Hour {
 		return fleet.Invalid("dns.push.interval", "%s is not between 1s and 24h", d.Push.Interval)
@@ -309,8 +327,9 @@ func (e Events) validate() error {
 	case p.DSNFile != "" && !filepath.IsAbs(p.DSNFile):
 		return fleet.Invalid("events.postgres.dsn_file", "%q is not an absolute path", p.DSNFile)
 	case p.DSNEnv != "" && !envName.MatchString(p.DSNEnv):
-		return fleet.Invalid("events.postgres.dsn_env", "the value (%d characters) is not an environment variable name such as EDGEFLEET_EVENTS_DSN: do not "+
-			"put the connection string in this file", len(p.DSNEnv))
+		return fleet.Invalid("events.postgres.dsn_env",
+			"the value (%d characters) is not an environment variable name such as EDGEFLEET_EVENTS_DSN: do not "+
+				"put the connection string in this file", len(p.DSNEnv))
 	}
 	return nil
 }

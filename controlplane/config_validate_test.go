@@ -18,13 +18,37 @@ func TestDNSConfig_Validate(t *testing.T) {
 		{"minimal", good, ""},
 		{"no bake", DNS{}, "dns.bake"},
 		{"multiline CAA value", DNS{Bake: time.Second, CAA: []string{"a\nb"}}, "dns.caa"},
-		{"secondary without key", DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1:53"}}}, "dns.secondaries.tsig_key_file"},
-		{"secondary without port", DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1", TSIGKeyFile: "/k"}}}, "dns.secondaries.address"},
-		{"secondary with invalid name", DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1:53", TSIGKeyFile: "/k", Name: "x"}}}, "dns.secondaries.name"},
+		{
+			"secondary without key",
+			DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1:53"}}},
+			"dns.secondaries.tsig_key_file",
+		},
+		{
+			"secondary without port",
+			DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1", TSIGKeyFile: "/k"}}},
+			"dns.secondaries.address",
+		},
+		{
+			"secondary with invalid name",
+			DNS{Bake: time.Second, Secondaries: []Secondary{{Address: "192.0.2.1:53", TSIGKeyFile: "/k", Name: "x"}}},
+			"dns.secondaries.name",
+		},
 		{"too many secondaries", DNS{Bake: time.Second, Secondaries: make([]Secondary, 17)}, "dns.secondaries"},
-		{"push without key", DNS{Bake: time.Second, Push: Push{Server: "192.0.2.1:53", Interval: time.Minute}}, "dns.push.tsig_key_file"},
-		{"push to a hostname", DNS{Bake: time.Second, Push: Push{Server: "ns.example:53", TSIGKeyFile: "/k", Interval: time.Minute}}, "dns.push.server"},
-		{"push interval too short", DNS{Bake: time.Second, Push: Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Interval: time.Millisecond}}, "dns.push.interval"},
+		{
+			"push without key",
+			DNS{Bake: time.Second, Push: Push{Server: "192.0.2.1:53", Interval: time.Minute}},
+			"dns.push.tsig_key_file",
+		},
+		{
+			"push to a hostname",
+			DNS{Bake: time.Second, Push: Push{Server: "ns.example:53", TSIGKeyFile: "/k", Interval: time.Minute}},
+			"dns.push.server",
+		},
+		{
+			"push interval too short",
+			DNS{Bake: time.Second, Push: Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Interval: time.Millisecond}},
+			"dns.push.interval",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			err := tc.d.validate()

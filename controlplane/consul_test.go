@@ -59,7 +59,11 @@ func TestConsul(t *testing.T) {
 		second := withConsul(newConfig(t, "m2", c.kek), s.Address)
 		var mu sync.Mutex
 		var lines []string
-		joined, err := controlplane.JoinDiscovered(t.Context(), second, tok.Secret, func(line string) { mu.Lock(); defer mu.Unlock(); lines = append(lines, line) })
+		joined, err := controlplane.JoinDiscovered(t.Context(), second, tok.Secret, func(line string) {
+			mu.Lock()
+			defer mu.Unlock()
+			lines = append(lines, line)
+		})
 		if err != nil || joined != out.Cluster {
 			t.Fatal(err, lines)
 		}
@@ -81,7 +85,8 @@ func TestConsul(t *testing.T) {
 		}
 		cordon := func(on bool) {
 			t.Helper()
-			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, apiv1.NodePatch{Cordoned: &on}, nil, client.IfMatchAny()))
+			check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, apiv1.NodePatch{Cordoned: &on},
+				nil, client.IfMatchAny()))
 		}
 		cordon(true)
 		health(edges, map[string]string{"n1": "maintenance"})
@@ -117,11 +122,15 @@ func TestConsul(t *testing.T) {
 					urls = append(urls, i.URL)
 				}
 			}
-			return len(got) == 1 && got[0].Condition.State == state && got[0].Condition.Reason == reason && slices.Equal(urls, want)
+			return len(got) == 1 && got[0].Condition.State == state && got[0].Condition.Reason == reason &&
+				slices.Equal(urls, want)
 		})
 	}
 	t.Run("service origin", func(t *testing.T) {
-		if _, err := c.client().CreateHost(t.Context(), "acme", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
+		if _, err := c.client().CreateHost(t.Context(), "acme",
+			apiv1.HostCreate{
+				Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}},
+			}); err != nil {
 			t.Fatal(err)
 		}
 		resolved(fleet.ConditionWaiting, fleet.ReasonOriginUnresolved)
@@ -134,7 +143,8 @@ func TestConsul(t *testing.T) {
 			t.Errorf("rejected instances: %+v", r)
 		}
 		allow := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
-		check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/tenants/acme", nil, apiv1.TenantUpdate{AllowedOrigins: &allow}, nil, client.IfMatchAny()))
+		check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/tenants/acme", nil,
+			apiv1.TenantUpdate{AllowedOrigins: &allow}, nil, client.IfMatchAny()))
 		resolved(fleet.ConditionTrue, "", "https://10.0.0.1:8443", "https://203.0.113.8:8443")
 		s.Deregister("w2")
 		resolved(fleet.ConditionTrue, "", "https://203.0.113.8:8443")
@@ -147,7 +157,8 @@ func TestConsul(t *testing.T) {
 		c.await("the check reports a warning", func() bool {
 			p, err := c.client().CheckCluster(t.Context())
 			return err == nil && slices.ContainsFunc(p, func(k fleet.Check) bool {
-				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes are unaffected")
+				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail,
+					"traffic and writes are unaffected")
 			})
 		})
 		tenant(t, c.client(), "meanwhile")

@@ -51,7 +51,8 @@ func TestRestoreDrill(t *testing.T) {
 	c := start(t, 1)
 	c.addTenant("acme")
 	d := c.runRestoreDrill()
-	if d.State != fleet.DrillPassed || !strings.Contains(d.Target, "no backups are scheduled") || !strings.Contains(d.Detail, "state hash") || d.EndedAt.IsZero() {
+	if d.State != fleet.DrillPassed || !strings.Contains(d.Target, "no backups are scheduled") ||
+		!strings.Contains(d.Detail, "state hash") || d.EndedAt.IsZero() {
 		t.Errorf("without a schedule: %+v", d)
 	}
 	c.members[0].stop(t)
@@ -83,7 +84,8 @@ func TestRestoreDrill(t *testing.T) {
 	if err := os.WriteFile(file, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if d = c.runRestoreDrill(); d.State != fleet.DrillFailed || d.Target != s.Last.Name || d.Detail == "" || strings.Contains(d.Detail, "verified against the backup") {
+	if d = c.runRestoreDrill(); d.State != fleet.DrillFailed || d.Target != s.Last.Name || d.Detail == "" ||
+		strings.Contains(d.Detail, "verified against the backup") {
 		t.Errorf("with a corrupt backup: %+v", d)
 	}
 	if err := os.Remove(file); err != nil {
@@ -106,8 +108,11 @@ func TestRestoreDrill(t *testing.T) {
 	}
 	c.members = nil
 	c.run(first)
-	c.await("the interrupted drill is marked failed", func() bool { return c.drill(interrupted.ID).State == fleet.DrillFailed })
-	if d = c.drill(interrupted.ID); !strings.Contains(d.Detail, "m1") || !strings.Contains(d.Detail, "run it again") || d.EndedAt.IsZero() {
+	c.await("the interrupted drill is marked failed", func() bool {
+		return c.drill(interrupted.ID).State == fleet.DrillFailed
+	})
+	if d = c.drill(interrupted.ID); !strings.Contains(d.Detail, "m1") || !strings.Contains(d.Detail, "run it again") ||
+		d.EndedAt.IsZero() {
 		t.Errorf("interrupted drill: %+v", d)
 	}
 	if rest, err := filepath.Glob(filepath.Join(first.DataDir, "drill-*")); err != nil || len(rest) != 0 {

@@ -13,9 +13,11 @@ import (
 
 func TestLoadConfig_EventsPostgres(t *testing.T) {
 	for name, tc := range map[string]struct{ yaml, field string }{
-		"file":                     {"{dsn_file: /etc/edgefleet/events.dsn}", ""},
-		"environment variable":     {"{dsn_env: EDGEFLEET_EVENTS_DSN}", ""},
-		"both":                     {"{dsn_file: /etc/edgefleet/events.dsn, dsn_env: EDGEFLEET_EVENTS_DSN}", "events.postgres.dsn_env"},
+		"file":                 {"{dsn_file: /etc/edgefleet/events.dsn}", ""},
+		"environment variable": {"{dsn_env: EDGEFLEET_EVENTS_DSN}", ""},
+		"both": {
+			"{dsn_file: /etc/edgefleet/events.dsn, dsn_env: EDGEFLEET_EVENTS_DSN}", "events.postgres.dsn_env",
+		},
 		"relative path":            {"{dsn_file: events.dsn}", "events.postgres.dsn_file"},
 		"inline connection string": {"{dsn_env: 'postgres://x:hunter2@h/d'}", "events.postgres.dsn_env"},
 	} {
@@ -28,7 +30,8 @@ func TestLoadConfig_EventsPostgres(t *testing.T) {
 		switch {
 		case tc.field == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
-		case tc.field != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.field) || strings.Contains(err.Error(), "hunter2")):
+		case tc.field != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.field) ||
+			strings.Contains(err.Error(), "hunter2")):
 			t.Errorf("%s: %v", name, err)
 		}
 	}

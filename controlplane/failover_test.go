@@ -104,7 +104,8 @@ func TestFailover_TransferIsLossless(t *testing.T) {
 	w.progress()
 	w.stopAndVerify(c)
 
-	if err := c.client().Do(t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, apiv1.LeaderTransfer{To: "m9"}, nil); !errors.Is(err, fleet.ErrNotFound) {
+	if err := c.client().Do(t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil,
+		apiv1.LeaderTransfer{To: "m9"}, nil); !errors.Is(err, fleet.ErrNotFound) {
 		t.Errorf("transfer to a member that does not exist: %v", err)
 	}
 }
@@ -122,7 +123,9 @@ func TestFailover_LeaderRestartIsLossless(t *testing.T) {
 		old := c.members[lead].config
 		c.members = append(c.members[:lead], c.members[lead+1:]...)
 		restarted := c.run(old)
-		c.await("the restarted member is ready", func() bool { return strings.Contains(readyz(t, restarted), `"ready":true`) })
+		c.await("the restarted member is ready", func() bool {
+			return strings.Contains(readyz(t, restarted), `"ready":true`)
+		})
 	}
 }
 
@@ -139,7 +142,9 @@ func TestFailover_RetriesAreIdempotent(t *testing.T) {
 		cl := c.client()
 		wg.Go(func() {
 			for i := range each {
-				spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i)}
+				spec := fleet.RuleSpec{
+					Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i),
+				}
 				// The rule has no ID, so a duplicated request would create a second rule.
 				if _, err := cl.CreateRule(t.Context(), "red", apiv1.RuleCreate{Spec: spec}); err != nil {
 					failed <- err

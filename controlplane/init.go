@@ -44,10 +44,12 @@ type Initialized struct {
 // directory must be empty, and is left empty on failure.
 func Init(ctx context.Context, c Config) (out Initialized, err error) {
 	if c.ClusterZone == "" {
-		return out, fleet.Invalid("cluster_zone", "init requires cluster_zone: the DNS zone that will be delegated to the members, such as edge.example.net")
+		return out, fleet.Invalid("cluster_zone",
+			"init requires cluster_zone: the DNS zone that will be delegated to the members, such as edge.example.net")
 	}
 	if c.KEKFile == "" {
-		return out, fleet.Invalid("kek_file", "init requires kek_file: the path of the key-encryption key, created if missing")
+		return out, fleet.Invalid("kek_file",
+			"init requires kek_file: the path of the key-encryption key, created if missing")
 	}
 	dir := c.dir()
 	existed, err := dir.RequireEmpty("init")
@@ -98,7 +100,10 @@ func Init(ctx context.Context, c Config) (out Initialized, err error) {
 	if err := dir.SaveOperatorToken(token); err != nil {
 		return out, err
 	}
-	out = Initialized{Cluster: rec.ID, Token: token, TokenFile: dir.OperatorTokenFile(), KEKFile: c.KEKFile, RecoveryFile: dir.RecoveryKeyFile(), CACert: dir.APICAFile()}
+	out = Initialized{
+		Cluster: rec.ID, Token: token, TokenFile: dir.OperatorTokenFile(), KEKFile: c.KEKFile,
+		RecoveryFile: dir.RecoveryKeyFile(), CACert: dir.APICAFile(),
+	}
 	return out, dir.SaveMembership(m)
 }
 
@@ -138,7 +143,9 @@ func (c Config) bootstrap(ctx context.Context, m datadir.Membership, rec fleet.C
 		return err
 	})
 	if err == nil && ctx.Err() != nil {
-		err = fleet.NewError(fleet.ErrTimeout, "", "the first election did not finish within %s: check that %s is reachable from this machine", initTimeout, c.advertised().Raft)
+		err = fleet.NewError(fleet.ErrTimeout, "",
+			"the first election did not finish within %s: check that %s is reachable from this machine", initTimeout,
+			c.advertised().Raft)
 	}
 	return text, err
 }

@@ -27,7 +27,8 @@ func Join(ctx context.Context, c Config, token, address string) (cluster fleet.C
 		return "", badJoinToken()
 	}
 	if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
-		return "", fleet.Invalid("address", "%q is not a member API address: pass --address host:port, such as 203.0.113.1:8440", address)
+		return "", fleet.Invalid("address",
+			"%q is not a member API address: pass --address host:port, such as 203.0.113.1:8440", address)
 	}
 	dir := c.dir()
 	existed, err := dir.RequireEmpty("join")
@@ -88,7 +89,8 @@ func JoinDiscovered(ctx context.Context, c Config, token string, progress func(s
 		return "", badJoinToken()
 	}
 	if len(c.RetryJoin) == 0 {
-		return "", fleet.Invalid("address", "no member address: pass --address host:port, such as 203.0.113.1:8440, or set retry_join")
+		return "", fleet.Invalid("address",
+			"no member address: pass --address host:port, such as 203.0.113.1:8440, or set retry_join")
 	}
 	if ok, err := c.dir().IsEmpty(); err != nil || !ok {
 		_, err = c.dir().RequireEmpty("join") // for its more specific error
@@ -96,7 +98,8 @@ func JoinDiscovered(ctx context.Context, c Config, token string, progress func(s
 	}
 	backoff := retry.NewBackoff(discoveryMinBackoff, discoveryMaxBackoff)
 	for {
-		addrs, err := discovery.LookupSeeds(ctx, c.RetryJoin, c.Consul.options(observability.Discard()), c.Consul.MemberService, c.advertised().API)
+		addrs, err := discovery.LookupSeeds(ctx, c.RetryJoin, c.Consul.options(observability.Discard()),
+			c.Consul.MemberService, c.advertised().API)
 		if err != nil {
 			progress(err.Error())
 		}
@@ -112,9 +115,11 @@ func JoinDiscovered(ctx context.Context, c Config, token string, progress func(s
 			progress(fmt.Sprintf("%s: %v", addr, err))
 		}
 		wait := retry.Jitter(backoff.Next(), 0.5, 1)
-		progress(fmt.Sprintf("no member has accepted the join yet (tried %d retry_join addresses); retrying in %s", len(addrs), wait.Round(100*time.Millisecond)))
+		progress(fmt.Sprintf("no member has accepted the join yet (tried %d retry_join addresses); retrying in %s",
+			len(addrs), wait.Round(100*time.Millisecond)))
 		if !retry.Sleep(ctx, wait) {
-			return "", fleet.NewError(fleet.ErrTimeout, "retry_join", "no member was found: start a member or pass its address with --address")
+			return "", fleet.NewError(fleet.ErrTimeout, "retry_join",
+				"no member was found: start a member or pass its address with --address")
 		}
 	}
 }

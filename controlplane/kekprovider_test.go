@@ -109,7 +109,8 @@ func (c *cluster) awaitKEKStatus(r *runningMember, loaded, up string, words ...s
 		for _, w := range words {
 			matches = matches && strings.Contains(health.Degraded["kek"], w)
 		}
-		return matches && status == http.StatusOK && strings.Contains(metrics, "\nedgefleet_kek_loaded "+loaded+"\n") && strings.Contains(metrics, "\nedgefleet_kek_provider_up "+up+"\n")
+		return matches && status == http.StatusOK && strings.Contains(metrics, "\nedgefleet_kek_loaded "+loaded+"\n") &&
+			strings.Contains(metrics, "\nedgefleet_kek_provider_up "+up+"\n")
 	})
 }
 
@@ -126,7 +127,8 @@ func (c *cluster) awaitLeader(i int) {
 func (c *cluster) transferTo(i int) {
 	c.t.Helper()
 	c.await("leadership is transferred", func() bool {
-		return c.client().Do(c.t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, apiv1.LeaderTransfer{To: c.members[i].config.Member}, nil) == nil
+		return c.client().Do(c.t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil,
+			apiv1.LeaderTransfer{To: c.members[i].config.Member}, nil) == nil
 	})
 }
 
@@ -156,11 +158,14 @@ func TestKEKProvider_Outage(t *testing.T) {
 	m2 := c.runWithProvider(cfg, kms)
 	c.await("both members are voters", func() bool {
 		s, err := c.client().GetCluster(t.Context(), client.ClusterOptions{})
-		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m apiv1.MemberStatus) bool { return m.Suffrage != "voter" })
+		return err == nil && len(s.Members) == 2 && !slices.ContainsFunc(s.Members, func(m apiv1.MemberStatus) bool {
+			return m.Suffrage != "voter"
+		})
 	})
 
 	// The provider is down at startup. The member still votes and serves reads, and the other member signs.
-	c.awaitKEKStatus(m2, "0", "0", "the key management service", "the service answers 503", "copy the key from another member", "retrying every 200ms")
+	c.awaitKEKStatus(m2, "0", "0", "the key management service", "the service answers 503",
+		"copy the key from another member", "retrying every 200ms")
 	tenant(t, c.at(0), "red")
 	c.await("the member serves reads", func() bool {
 		got, err := c.at(1).GetTenant(t.Context(), "red")
@@ -230,7 +235,8 @@ func TestKEKProvider_InvalidKeyIsFatal(t *testing.T) {
 	c := start(t, 1)
 	c.members[0].stop(t)
 	kms := &fakeKMS{failure: fleet.Invalid("kek", "not a key")}
-	if err := controlplane.RunWith(t.Context(), c.members[0].config, kek.NewSource(kms, kek.PollInterval), t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "not a key") {
+	if err := controlplane.RunWith(t.Context(), c.members[0].config, kek.NewSource(kms, kek.PollInterval),
+		t.Output()); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "not a key") {
 		t.Errorf("RunWith() = %v, want ErrInvalid", err)
 	}
 }

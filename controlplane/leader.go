@@ -40,7 +40,9 @@ func (m *member) runLeaderLoops(ctx context.Context) error {
 func (m *member) leaderLoops() *leader.Loops {
 	loops := &leader.Loops{Logger: m.tel.Logger}
 	expiry := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
-	recordSets := &nodes.RecordSetLoop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
+	recordSets := &nodes.RecordSetLoop{
+		State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow,
+	}
 	autopilot := m.autopilot()
 	loops.Add("nodes", m.nodes.Run)
 	loops.Add("audit", m.auditLoop().Run)
@@ -71,9 +73,13 @@ func (m *member) leaderLoops() *leader.Loops {
 // addKEKLoops adds the loops that require the KEK.
 func (m *member) addKEKLoops(loops *leader.Loops) {
 	publish := &manifests.Loop{State: m.state, Library: m.library, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
-	reencrypt := &leaderkeys.ReencryptLoop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+	reencrypt := &leaderkeys.ReencryptLoop{
+		State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow,
+	}
 	epochs := &leaderkeys.EpochLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-	deletions := &hosts.DeletionLoop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+	deletions := &hosts.DeletionLoop{
+		State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow,
+	}
 	loops.Add("integrations", m.integrations.Run)
 	loops.Add("incidents", m.incidents.Run)
 	loops.Add("manifests", publish.Run)
@@ -100,7 +106,10 @@ func (m *member) autopilot() *membership.Autopilot {
 
 // auditLoop returns the leader loop that maintains the audit chain.
 func (m *member) auditLoop() *leaderaudit.Loop {
-	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.Voters, Inventory: peers.Audit{Peers: m.peers, Local: m.audit.Inventory}.Inventory, Retain: m.config.AuditRetain, Now: utcNow}
+	o := leaderaudit.Options{
+		State: m.state, Proposer: m.raft, Voters: m.raft.Voters,
+		Inventory: peers.Audit{Peers: m.peers, Local: m.audit.Inventory}.Inventory, Retain: m.config.AuditRetain, Now: utcNow,
+	}
 	if m.keys != nil {
 		o.Sign = m.keys.SignAudit
 	}
@@ -109,7 +118,9 @@ func (m *member) auditLoop() *leaderaudit.Loop {
 
 // originLoop returns the leader loop that resolves Consul service origins.
 func (m *member) originLoop() *hosts.OriginLoop {
-	o := hosts.OriginOptions{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
+	o := hosts.OriginOptions{
+		State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) },
+	}
 	if m.consul != nil {
 		o.Watcher = m.consul
 	}

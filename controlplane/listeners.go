@@ -18,9 +18,11 @@ func listen(field, addr string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", addr)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: address %s is in use by another process: stop it or change %s", field, addr, field)
+		return nil, fleet.NewError(fleet.ErrConflict, field,
+			"%s: address %s is in use by another process: stop it or change %s", field, addr, field)
 	case errors.Is(err, syscall.EACCES):
-		return nil, fleet.NewError(fleet.ErrDenied, field, "%s: no permission to listen on %s: use a port above 1023 or grant CAP_NET_BIND_SERVICE", field, addr)
+		return nil, fleet.NewError(fleet.ErrDenied, field,
+			"%s: no permission to listen on %s: use a port above 1023 or grant CAP_NET_BIND_SERVICE", field, addr)
 	case err != nil:
 		return nil, fmt.Errorf("%s: listen: %w", field, err)
 	}

@@ -117,7 +117,8 @@ func runOnce(ctx context.Context, c Config, source *kek.Source, log io.Writer) e
 		return err
 	}
 	tel, err := observability.Setup(ctx, observability.Options{
-		Service: "controlplane", Instance: string(c.Member), OTLPEndpoint: c.OTLPEndpoint, LogLevel: c.LogLevel, LogFormat: c.LogFormat, Output: log,
+		Service: "controlplane", Instance: string(c.Member), OTLPEndpoint: c.OTLPEndpoint, LogLevel: c.LogLevel,
+		LogFormat: c.LogFormat, Output: log,
 	})
 	if err != nil {
 		return err
@@ -201,7 +202,9 @@ func (m *member) awaitState(ctx context.Context) error {
 		ws := m.state.Watch(state.Clusters)
 		if c, ok := m.state.Read().Cluster(); ok {
 			if c.ID != m.identity.Cluster {
-				return fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s belongs to cluster %s, but the identity belongs to cluster %s: the data directories of two clusters were mixed", m.config.DataDir, c.ID, m.identity.Cluster)
+				return fleet.NewError(fleet.ErrConflict, "data_dir",
+					"the log in %s belongs to cluster %s, but the identity belongs to cluster %s: the data "+
+						"directories of two clusters were mixed", m.config.DataDir, c.ID, m.identity.Cluster)
 			}
 			return nil
 		}

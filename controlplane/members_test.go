@@ -80,10 +80,13 @@ func TestMembers_ChangeUnderLoad(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil)}))
+	old := c.must(client.New(client.Options{
+		Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil),
+	}))
 	for what, call := range map[string]func() error{
 		"announce": func() error {
-			return old.Do(t.Context(), http.MethodPost, "/v1/cluster/announce", nil, fleet.Member{ID: removed.config.Member}, nil)
+			return old.Do(t.Context(), http.MethodPost, "/v1/cluster/announce", nil,
+				fleet.Member{ID: removed.config.Member}, nil)
 		},
 		"stats": func() error { return old.Do(t.Context(), http.MethodGet, "/v1/cluster/stats", nil, nil, nil) },
 	} {
@@ -214,7 +217,10 @@ func TestAutopilot_RemovesOnlyDeadMembers(t *testing.T) {
 		}
 		return out
 	}
-	c.await("both nonvoters have joined", func() bool { m := members(); return m["m2"] == "nonvoter" && m["m3"] == "nonvoter" })
+	c.await("both nonvoters have joined", func() bool {
+		m := members()
+		return m["m2"] == "nonvoter" && m["m3"] == "nonvoter"
+	})
 	c.members[1].stop(t)
 	c.await("the dead member is removed", func() bool { m := members(); return m != nil && m["m3"] == "" })
 	if m := members(); m["m2"] != "nonvoter" {

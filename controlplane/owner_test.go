@@ -38,7 +38,8 @@ func TestCheckOwner_RejectsRoot(t *testing.T) {
 		"run": func() error { return controlplane.Run(t.Context(), c, io.Discard) },
 	} {
 		err := run()
-		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), c.DataDir) || !strings.Contains(err.Error(), "sudo -u 54321") {
+		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), c.DataDir) ||
+			!strings.Contains(err.Error(), "sudo -u 54321") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -31,15 +31,17 @@ type FromSnapshot struct {
 // leaves the directory empty on failure.
 func InitFromSnapshot(c Config, file io.Reader, opts recovery.Options) (out FromSnapshot, err error) {
 	if c.KEKFile == "" {
-		return out, fleet.Invalid("kek_file", "kek_file is not set: restoring a snapshot requires the key-encryption key of its cluster")
+		return out, fleet.Invalid("kek_file",
+			"kek_file is not set: restoring a snapshot requires the key-encryption key of its cluster")
 	}
 	key, err := kek.LoadFile(c.KEKFile)
 	if err != nil {
 		return out, err
 	}
 	if key == nil {
-		return out, fleet.NewError(fleet.ErrNotFound, "kek_file", "%s does not exist: copy the original cluster's key-encryption key there from another member or from "+
-			"escrow; a new key cannot decrypt the snapshot", c.KEKFile)
+		return out, fleet.NewError(fleet.ErrNotFound, "kek_file",
+			"%s does not exist: copy the original cluster's key-encryption key there from another member or from "+
+				"escrow; a new key cannot decrypt the snapshot", c.KEKFile)
 	}
 	loaded, err := backup.Load(file, key)
 	if err != nil {
@@ -47,7 +49,9 @@ func InitFromSnapshot(c Config, file io.Reader, opts recovery.Options) (out From
 	}
 	rec, _ := loaded.State.Read().Cluster()
 	if c.ClusterZone != "" && c.ClusterZone != rec.Zone {
-		return out, fleet.NewError(fleet.ErrConflict, "cluster_zone", "the snapshot belongs to a cluster with zone %s, but the configuration specifies %s: correct cluster_zone", rec.Zone, c.ClusterZone)
+		return out, fleet.NewError(fleet.ErrConflict, "cluster_zone",
+			"the snapshot belongs to a cluster with zone %s, but the configuration specifies %s: correct cluster_zone",
+			rec.Zone, c.ClusterZone)
 	}
 	dir := c.dir()
 	existed, err := dir.RequireEmpty("init")

@@ -74,7 +74,8 @@ func TestRecover(t *testing.T) {
 		t.Fatal(err)
 	}
 	opts := recovery.Options{RecoveryKey: key, Now: time.Now()}
-	if _, err := controlplane.Recover(first, peers, opts); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "in use by another process") {
+	if _, err := controlplane.Recover(first, peers, opts); !errors.Is(err, fleet.ErrConflict) ||
+		!strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a running member: %v", err)
 	}
 	for _, m := range c.members {
@@ -98,9 +99,19 @@ func TestRecover(t *testing.T) {
 		"peers omit this member": {"m2=127.0.0.1:1", opts, fleet.ErrInvalid},
 		"wrong address":          {"m1=127.0.0.1:1", opts, fleet.ErrInvalid},
 		"unknown peer":           {"m1=" + first.RaftListen + ",m9=127.0.0.1:1", opts, fleet.ErrInvalid},
-		"wrong recovery key":     {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
-		"old incarnation":        {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
-		"not confirmed":          {"m1=" + first.RaftListen, recovery.Options{RecoveryKey: key, Now: time.Now(), Confirm: func(recovery.Plan) error { return errCanceled }}, errCanceled},
+		"wrong recovery key": {
+			"m1=" + first.RaftListen, recovery.Options{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied,
+		},
+		"old incarnation": {
+			"m1=" + first.RaftListen, recovery.Options{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid,
+		},
+		"not confirmed": {
+			"m1=" + first.RaftListen,
+			recovery.Options{
+				RecoveryKey: key, Now: time.Now(), Confirm: func(recovery.Plan) error { return errCanceled },
+			},
+			errCanceled,
+		},
 	} {
 		peers, err := recovery.ParsePeers(tt.peers)
 		if err != nil {
@@ -162,7 +173,8 @@ func TestInitFromSnapshot(t *testing.T) {
 	opts := recovery.Options{RecoveryKey: key, Now: time.Now()}
 	other := fresh
 	other.KEKFile = filepath.Join(t.TempDir(), "kek")
-	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {
+	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err,
+		fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {
 		t.Errorf("without the KEK: %v", err)
 	}
 	if _, err := controlplane.Init(t.Context(), newConfig(t, "m9", other.KEKFile)); err != nil { // creates a different KEK
@@ -171,7 +183,8 @@ func TestInitFromSnapshot(t *testing.T) {
 	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("with another KEK: %v", err)
 	}
-	if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file[:len(file)-9]), opts); !errors.Is(err, fleet.ErrCorrupt) {
+	if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file[:len(file)-9]), opts); !errors.Is(err,
+		fleet.ErrCorrupt) {
 		t.Errorf("truncated snapshot: %v", err)
 	}
 	if _, err := os.Stat(fresh.DataDir); !os.IsNotExist(err) {

@@ -29,9 +29,13 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	binary := bytes.Repeat([]byte("program "), 1<<18)
 	file := fleet.Content{Digest: fleet.DigestOf(binary), Size: int64(len(binary))}
 	soon := time.Now().AddDate(0, 0, 20)
-	r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
+	r, err := release.NewRepository(release.Roles{
+		Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online},
+	}, soon)
 	if err == nil {
-		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
+		r, err = r.Add(fleet.NodeRelease{
+			Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}},
+		}, soon)
 	}
 	if err == nil {
 		r, err = r.Sign(signer)
@@ -55,7 +59,8 @@ func TestReleases_AvailableAfterReplication(t *testing.T) {
 	c.await("the release is available", available)
 	checks, err := c.client().CheckCluster(t.Context())
 	if err != nil || !slices.ContainsFunc(checks, func(c fleet.Check) bool {
-		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail, "expires at "+soon.UTC().Format(time.DateOnly))
+		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail,
+			"expires at "+soon.UTC().Format(time.DateOnly))
 	}) {
 		t.Errorf("no warning about the expiring release list: %+v, %v", checks, err)
 	}

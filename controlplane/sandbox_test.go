@@ -71,7 +71,8 @@ func reportSandbox(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	err := releases.NewEdgenode(releases.EdgenodeOptions{Path: binary, State: state.New()}).CheckRuleset(t.Context(), []byte("rules"))
+	err := releases.NewEdgenode(releases.EdgenodeOptions{Path: binary, State: state.New()}).CheckRuleset(t.Context(),
+		[]byte("rules"))
 	t.Logf("KEK readable: %t (%v)", err == nil, err)
 	checks, err := c.client().CheckCluster(t.Context())
 	if err != nil {

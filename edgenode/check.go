@@ -33,7 +33,8 @@ func Check(o Options) (hosts int, err error) {
 	err = geoDB.Close()
 	for _, r := range store.Reports() {
 		if r.Reason != "" {
-			err = errors.Join(err, fleet.Invalid(string(r.Kind), "failed to load generation %d of %s: %s", r.Version.Generation, r.Kind, r.Reason))
+			err = errors.Join(err, fleet.Invalid(string(r.Kind), "failed to load generation %d of %s: %s",
+				r.Version.Generation, r.Kind, r.Reason))
 		}
 	}
 	for _, r := range store.Rejected() {
@@ -44,7 +45,9 @@ func Check(o Options) (hosts int, err error) {
 
 func (w *worker) loadEngine() (*waf.Engine, error) {
 	s := w.options.Config.WAF
-	engine, err := waf.NewEngine(waf.Options{ParanoiaLevel: s.Paranoia, BodyLimit: s.BodyLimit, Telemetry: w.options.Telemetry})
+	engine, err := waf.NewEngine(waf.Options{
+		ParanoiaLevel: s.Paranoia, BodyLimit: s.BodyLimit, Telemetry: w.options.Telemetry,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("load waf engine: %w", err)
 	}
@@ -60,8 +63,11 @@ func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 		o.Telemetry.Logger.Error("managed rules releases are disabled", "err", err)
 	}
 	store, err := state.Open(state.Options{
-		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, ManifestKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
-		Certificates: w.table, OwnAddresses: o.Config.Addresses, HasGeoData: len(o.Config.GeoFiles) > 0, UpdatesRoot: root, Managed: engine, Telemetry: o.Telemetry,
+		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster,
+		Incarnation: trust.Incarnation, ManifestKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey,
+		HPKEPrivate:  o.Identity.HPKE,
+		Certificates: w.table, OwnAddresses: o.Config.Addresses, HasGeoData: len(o.Config.GeoFiles) > 0,
+		UpdatesRoot: root, Managed: engine, Telemetry: o.Telemetry,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open state: %w", err)

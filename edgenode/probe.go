@@ -41,7 +41,8 @@ func (w *worker) openProbe(ctx context.Context, inspector proxy.Inspector) error
 	hosts := map[fleet.HostName]*state.Host{handoff.ProbeHost: host}
 	p, err := proxy.New(proxy.Options{
 		Snapshot:     func() *state.Snapshot { return &state.Snapshot{Hosts: hosts, Managed: w.store.Snapshot().Managed} },
-		Certificates: table, Inspector: inspector, Events: discardSink{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
+		Certificates: table, Inspector: inspector, Events: discardSink{}, Cluster: w.options.Identity.Trust.Cluster,
+		Node:      w.options.Identity.Trust.Node,
 		Telemetry: observability.Discard(), Limits: proxy.Limits{Linger: time.Millisecond, Drain: time.Second},
 	})
 	if err != nil {
@@ -70,7 +71,8 @@ func (w *worker) startProbeOrigin(ctx context.Context) (*state.Host, error) {
 	})
 	return &state.Host{
 		Name: handoff.ProbeHost, Tenant: "edgefleet-probe", Mode: fleet.ModeBlock,
-		Origins: []fleet.Endpoint{{Scheme: "http", Host: "127.0.0.1", Port: portOf(l)}}, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")},
+		Origins:        []fleet.Endpoint{{Scheme: "http", Host: "127.0.0.1", Port: portOf(l)}},
+		AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")},
 	}, nil
 }
 

@@ -84,7 +84,10 @@ func freePort(t *testing.T) string {
 func supervise(t *testing.T, origin string, extra ...string) *supervised {
 	t.Helper()
 	dir := t.TempDir()
-	s := &supervised{t: t, binDir: build(t), plane: newFakeControlPlane(t, filepath.Join(dir, "identity"), origin), https: freePort(t), http: freePort(t)}
+	s := &supervised{
+		t: t, binDir: build(t), plane: newFakeControlPlane(t, filepath.Join(dir, "identity"), origin),
+		https: freePort(t), http: freePort(t),
+	}
 	cfg := filepath.Join(dir, "edge.yaml")
 	logs := fmt.Sprintf("data_dir: %s\naddresses: [192.0.2.1]\ncontrol_plane: [%q]\nhttp_listen: %q\nhttps_listen: %q\nadmin_listen: \"off\"\ndns_drain_delay: 0s\npoll_interval: 1s\n%s\n",
 		dir, s.plane.Listener.Addr(), s.http, s.https, strings.Join(extra, "\n"))
@@ -135,7 +138,8 @@ func shop() http.Handler {
 
 // startLoad sends traffic to the site. The returned function stops it and reports failures.
 func (s *supervised) startLoad() (stopLoad func()) {
-	load := loadgen.Start(context.WithoutCancel(s.t.Context()), loadgen.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
+	load := loadgen.Start(context.WithoutCancel(s.t.Context()),
+		loadgen.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
 	return func() {
 		s.t.Helper()
 		for _, o := range load.Stop() {
@@ -150,10 +154,14 @@ func (s *supervised) startLoad() (stopLoad func()) {
 // resumes makes a TLS connection and reports whether it resumed a cached session.
 func (s *supervised) resumes(sessions tls.ClientSessionCache) bool {
 	s.t.Helper()
-	conn := must[*tls.Conn](s.t)(tls.Dial("tcp", s.https, &tls.Config{RootCAs: s.plane.roots, ServerName: string(site), ClientSessionCache: sessions, NextProtos: []string{"http/1.1"}}))
+	conn := must[*tls.Conn](s.t)(tls.Dial("tcp",
+		s.https, &tls.Config{
+			RootCAs: s.plane.roots, ServerName: string(site), ClientSessionCache: sessions, NextProtos: []string{"http/1.1"},
+		}))
 	defer func() { _ = conn.Close() }()
 	// The session ticket arrives with the response.
-	if _, err := fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: test\r\nAccept: */*\r\nConnection: close\r\n\r\n", site); err != nil {
+	if _, err := fmt.Fprintf(conn,
+		"GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: test\r\nAccept: */*\r\nConnection: close\r\n\r\n", site); err != nil {
 		s.t.Fatal(err)
 	}
 	if b, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 200") {

@@ -33,10 +33,13 @@ func TestUpgrade_NoFailedRequests(t *testing.T) {
 		b := append(must[[]byte](t)(os.ReadFile(filepath.Join(s.binDir, name))), "1.1.0"...)
 		files, contents = append(files, b), append(contents, fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))})
 	}
-	release.Binaries = map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: contents[0], Supervisor: &contents[1]}}
+	release.Binaries = map[string]fleet.Binaries{
+		runtime.GOOS + "/" + runtime.GOARCH: {Worker: contents[0], Supervisor: &contents[1]},
+	}
 	a := fleet.Assignment{
-		Node: node, Version: fleet.Version{Incarnation: 1, Generation: 7}, Release: "1.1.0", Digest: publisher.Publish(release, files...),
-		Step: fleet.StepSwitch, Expires: time.Now().Add(time.Hour), Probation: 2,
+		Node: node, Version: fleet.Version{Incarnation: 1, Generation: 7}, Release: "1.1.0",
+		Digest: publisher.Publish(release, files...),
+		Step:   fleet.StepSwitch, Expires: time.Now().Add(time.Hour), Probation: 2,
 	}
 	signed := must[fleet.SignedAssignment](t)(manifest.SignAssignment(a, s.plane.signer))
 	s.plane.mu.Lock()
@@ -51,12 +54,15 @@ func TestUpgrade_NoFailedRequests(t *testing.T) {
 		s.plane.mu.Lock()
 		r = s.plane.reported
 		s.plane.mu.Unlock()
-		return r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(exe, "/releases/1.1.0/edgesupervisor") && strings.Count(s.logs(), "node identity") == 2
+		return r.Supervisor != nil && r.Supervisor.Assignment == a.Version &&
+			r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(exe,
+			"/releases/1.1.0/edgesupervisor") && strings.Count(s.logs(), "node identity") == 2
 	})
 	if !committed {
 		t.Fatalf("release was not committed: %+v, supervisor binary %s", r.Supervisor, exe)
 	}
-	if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 || r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
+	if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 ||
+		r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
 		t.Errorf("supervisor report %+v, worker metrics %+v", r.Supervisor, r.HealthMetrics)
 	}
 	s.swap() // the new supervisor must control the worker and sockets

@@ -72,7 +72,10 @@ func Run(ctx context.Context, o Options) error {
 	runCtx, cancelRun := context.WithCancel(ctx)
 	defer cancelRun()
 	lifecycle, ctx := lifecycle.New(runCtx, o.Telemetry.Logger)
-	w := &worker{options: o, table: &sni.Table{}, lifecycle: lifecycle, usage: usage.New(), relayed: relay{notify: make(chan struct{}, 1)}}
+	w := &worker{
+		options: o, table: &sni.Table{}, lifecycle: lifecycle, usage: usage.New(),
+		relayed: relay{notify: make(chan struct{}, 1)},
+	}
 	w.retired, w.retire = context.WithCancel(ctx)
 	defer w.retire()
 	err := w.start(ctx)
@@ -200,7 +203,9 @@ func (w *worker) start(ctx context.Context) error {
 	if w.spool != nil {
 		w.lifecycle.Start(ctx, "spool", func(ctx context.Context) error { return w.spool.Run(ctx, w.session) })
 	}
-	w.lifecycle.Start(ctx, "proxy", func(ctx context.Context) error { return w.proxy.Run(ctx, w.options.HTTPS, w.options.HTTP) })
+	w.lifecycle.Start(ctx, "proxy", func(ctx context.Context) error {
+		return w.proxy.Run(ctx, w.options.HTTPS, w.options.HTTP)
+	})
 	if w.options.Ready != nil {
 		if err := w.options.Ready(); err != nil {
 			return err
@@ -209,7 +214,8 @@ func (w *worker) start(ctx context.Context) error {
 	w.serving.Store(true)
 	close(served)
 	snap := w.store.Snapshot()
-	w.options.Telemetry.Logger.InfoContext(ctx, "worker is serving", "boot", w.options.Boot, "hosts", len(snap.Hosts), "certificates", w.table.Len())
+	w.options.Telemetry.Logger.InfoContext(ctx, "worker is serving", "boot", w.options.Boot, "hosts", len(snap.Hosts),
+		"certificates", w.table.Len())
 	return nil
 }
 
@@ -221,10 +227,13 @@ func (w *worker) openState(ctx context.Context, engine *waf.Engine) error {
 	if w.store, err = w.loadStore(engine); err != nil {
 		return err
 	}
-	w.spool, err = spool.Open(spool.Options{Dir: o.Config.SpoolDir(), Node: o.Identity.Trust.Node, Boot: o.Boot, Telemetry: o.Telemetry})
+	w.spool, err = spool.Open(spool.Options{
+		Dir: o.Config.SpoolDir(), Node: o.Identity.Trust.Node, Boot: o.Boot, Telemetry: o.Telemetry,
+	})
 	if err != nil {
 		o.Telemetry.Health.Set("spool", err)
-		o.Telemetry.Logger.ErrorContext(ctx, "failed to open event spool; dropping events until the worker restarts", "err", err)
+		o.Telemetry.Logger.ErrorContext(ctx, "failed to open event spool; dropping events until the worker restarts",
+			"err", err)
 		w.spool = nil
 		return nil
 	}
@@ -257,7 +266,8 @@ func (w *worker) openProxy(inspector proxy.Inspector) error {
 	w.proxy, err = proxy.New(proxy.Options{
 		TrustedProxies: o.Config.TrustedProxies, Geolocate: geoDB.Place,
 		Snapshot: w.store.Snapshot, Certificates: w.table, Inspector: inspector, Events: sink, Usage: w.usage,
-		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Config.Addresses, HTTPSPort: portOf(o.HTTPS),
+		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Config.Addresses,
+		HTTPSPort:            portOf(o.HTTPS),
 		OnMissingCertificate: w.triggerHeartbeat, OnPanic: w.handlePanic,
 		Telemetry: o.Telemetry, OriginRoots: roots, Resolver: resolver(o.Config.Resolver),
 		Limits: proxy.Limits{
@@ -284,11 +294,15 @@ func (w *worker) openSession() error {
 	})
 	var err error
 	w.session, err = session.New(session.Options{
-		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Config.SessionDir(),
+		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance,
+		Dir:     o.Config.SessionDir(),
 		Members: trust.Members, ControlPlane: o.Config.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
-		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, MissingCertificates: w.proxy.MissingCertificates, EjectedOrigins: w.proxy.EjectedOrigins, Uninspected: w.proxy.Uninspected, Rejected: w.store.Rejected, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
-		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, SupervisorReport: w.supervisorReport.Load, HealthMetrics: w.healthMetrics, OnMemberMessage: w.relayed.put,
+		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next,
+		MissingCertificates: w.proxy.MissingCertificates, EjectedOrigins: w.proxy.EjectedOrigins,
+		Uninspected: w.proxy.Uninspected, Rejected: w.store.Rejected, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
+		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, SupervisorReport: w.supervisorReport.Load,
+		HealthMetrics: w.healthMetrics, OnMemberMessage: w.relayed.put,
 		PollInterval: o.Config.PollInterval, HeartbeatInterval: o.Config.HeartbeatInterval, Telemetry: o.Telemetry,
 	})
 	if err != nil {
@@ -302,7 +316,10 @@ func (w *worker) startAdmin(ctx context.Context) {
 	if w.options.Admin == nil {
 		return
 	}
-	w.admin = &http.Server{Handler: w.options.Telemetry.Handler(), ReadHeaderTimeout: 5 * time.Second, WriteTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
+	w.admin = &http.Server{
+		Handler: w.options.Telemetry.Handler(), ReadHeaderTimeout: 5 * time.Second, WriteTimeout: time.Minute,
+		MaxHeaderBytes: 16 << 10,
+	}
 	w.lifecycle.Start(ctx, "admin", func(ctx context.Context) error {
 		stopped := context.AfterFunc(ctx, func() { _ = w.admin.Close() })
 		defer stopped()

@@ -78,8 +78,11 @@ func must[T any](t *testing.T) func(v T, err error) T {
 // newFakeControlPlane creates a node identity in dir and manifests that route the site to origin.
 func newFakeControlPlane(t *testing.T, dir, origin string) *fakeControlPlane {
 	t.Helper()
-	p := &fakeControlPlane{t: t, blobs: map[fleet.Digest][]byte{}, roots: x509.NewCertPool(), notServing: make(chan struct{}, 1)}
-	nodes, api := must[*mtls.CA](t)(mtls.NewCA("nodes", time.Now(), time.Hour)), must[*mtls.CA](t)(mtls.NewCA("api", time.Now(), time.Hour))
+	p := &fakeControlPlane{
+		t: t, blobs: map[fleet.Digest][]byte{}, roots: x509.NewCertPool(), notServing: make(chan struct{}, 1),
+	}
+	nodes, api := must[*mtls.CA](t)(mtls.NewCA("nodes", time.Now(), time.Hour)),
+		must[*mtls.CA](t)(mtls.NewCA("api", time.Now(), time.Hour))
 	public, signer, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +105,8 @@ func newFakeControlPlane(t *testing.T, dir, origin string) *fakeControlPlane {
 	group := must[keyring.GroupKey](t)(keyring.DeriveGroupKey(bytes.Repeat([]byte{7}, 32), "default", 1))
 	envelope := must[fleet.KeyEnvelope](t)(group.SealTo(node, keys.HPKEPublic))
 	p.set.Envelope = &envelope
-	p.addManifest(signer, fleet.ManifestCerts, fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
+	p.addManifest(signer, fleet.ManifestCerts,
+		fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
 	p.addManifest(signer, fleet.ManifestConfig, fleet.ConfigBundle{
 		Tenant: "acme", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		Hosts: []fleet.HostConfig{{Name: site, Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}}},
@@ -125,7 +129,9 @@ func (p *fakeControlPlane) serve(api, nodes *mtls.CA) {
 		}
 		_, _ = rw.Write(p.blobs[fleet.Digest(strings.TrimPrefix(r.URL.Path, "/v1/edge/blobs/"))])
 	}))
-	p.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: nodes.Pool()}
+	p.TLS = &tls.Config{
+		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: nodes.Pool(),
+	}
 	p.StartTLS()
 	p.t.Cleanup(p.Close)
 }
@@ -151,7 +157,9 @@ func (p *fakeControlPlane) addManifest(key ed25519.PrivateKey, kind fleet.Manife
 	raw := must[[]byte](p.t)(json.Marshal(b))
 	tree := must[bundle.Tree](p.t)(bundle.Build(map[fleet.TenantID][]byte{"acme": raw}))
 	maps.Copy(p.blobs, tree.Blobs)
-	h := manifest.Manifest{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
+	h := manifest.Manifest{
+		Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root,
+	}
 	p.set.Manifests = append(p.set.Manifests, must[fleet.SignedManifest](p.t)(manifest.Sign(h, key)))
 }
 
@@ -159,7 +167,10 @@ func (p *fakeControlPlane) addManifest(key ed25519.PrivateKey, kind fleet.Manife
 func (p *fakeControlPlane) certificate(group keyring.GroupKey) fleet.BundleCert {
 	p.t.Helper()
 	key := must[*ecdsa.PrivateKey](p.t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{string(site)}, NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), DNSNames: []string{string(site)}, NotAfter: time.Now().Add(time.Hour), IsCA: true,
+		BasicConstraintsValid: true,
+	}
 	der := must[[]byte](p.t)(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
 	cert := must[*x509.Certificate](p.t)(x509.ParseCertificate(der))
 	p.roots.AddCert(cert)
@@ -167,7 +178,10 @@ func (p *fakeControlPlane) certificate(group keyring.GroupKey) fleet.BundleCert 
 	spki := hex.EncodeToString(sum[:])
 	private := must[[]byte](p.t)(x509.MarshalPKCS8PrivateKey(key))
 	sealed := must[fleet.Sealed](p.t)(group.Seal(private, keyring.CertKeyAAD("acme", site, spki, 1)))
-	return fleet.BundleCert{Host: site, Generation: 1, SPKI: spki, Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})), Key: sealed}
+	return fleet.BundleCert{
+		Host: site, Generation: 1, SPKI: spki,
+		Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})), Key: sealed,
+	}
 }
 
 // testWorker is a worker that runs in the test process.
@@ -185,17 +199,23 @@ func (p *fakeControlPlane) startWorker(dir string) *testWorker {
 	listen := func() net.Listener { return must[net.Listener](p.t)(net.Listen("tcp", "127.0.0.1:0")) }
 	https, plain, admin := listen(), listen(), listen()
 	s := config.Config{
-		DataDir: dir, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, ControlPlane: []string{p.Listener.Addr().String()},
-		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, DNSDrainDelay: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
+		DataDir: dir, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+		ControlPlane: []string{p.Listener.Addr().String()},
+		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second,
+		DNSDrainDelay: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
 	}
 	ctx, cancel := context.WithCancel(p.t.Context())
 	stopCtx, leave := context.WithCancel(p.t.Context())
-	r := &testWorker{t: p.t, roots: p.roots, https: https.Addr().String(), admin: admin.Addr().String(), stop: cancel, leave: leave, done: make(chan error, 1)}
+	r := &testWorker{
+		t: p.t, roots: p.roots, https: https.Addr().String(), admin: admin.Addr().String(), stop: cancel, leave: leave,
+		done: make(chan error, 1),
+	}
 	ready := make(chan struct{})
 	go func() {
 		r.done <- edgenode.Run(ctx, edgenode.Options{
-			Config: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: stopCtx.Done(), Telemetry: observability.Discard(),
-			Ready: func() error { close(ready); return nil },
+			Config: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: stopCtx.Done(),
+			Telemetry: observability.Discard(),
+			Ready:     func() error { close(ready); return nil },
 		})
 	}()
 	select {
@@ -241,16 +261,20 @@ func (r *testWorker) waitServing() {
 }
 
 func TestWorker_ServesLastKnownGoodAfterRestart(t *testing.T) {
-	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path) }))
+	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		_, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path)
+	}))
 	t.Cleanup(origin.Close)
 	dir := t.TempDir()
 	p := newFakeControlPlane(t, filepath.Join(dir, "identity"), origin.URL)
 	w := p.startWorker(dir)
 	w.waitServing()
-	if status, _, err := w.get("/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"); err != nil || status != http.StatusForbidden {
+	if status, _, err := w.get("/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"); err != nil ||
+		status != http.StatusForbidden {
 		t.Errorf("attack: got %d, %v, want 403", status, err)
 	}
-	if status, body, err := fetch(t, http.DefaultClient, "http://"+w.admin+"/metrics"); err != nil || status != http.StatusOK || !strings.Contains(body, "edgefleet_node_manifest_generation") {
+	if status, body, err := fetch(t, http.DefaultClient, "http://"+w.admin+"/metrics"); err != nil ||
+		status != http.StatusOK || !strings.Contains(body, "edgefleet_node_manifest_generation") {
 		t.Errorf("metrics: %d, %v", status, err)
 	} else if err := observability.CheckExposition(strings.NewReader(body)); err != nil {
 		t.Error(err)
@@ -277,7 +301,9 @@ func TestWorker_ServesLastKnownGoodAfterRestart(t *testing.T) {
 }
 
 func TestWorker_ServesDuringDNSDrain(t *testing.T) {
-	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path) }))
+	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		_, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path)
+	}))
 	t.Cleanup(origin.Close)
 	dir := t.TempDir()
 	p := newFakeControlPlane(t, filepath.Join(dir, "identity"), origin.URL)

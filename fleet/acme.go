@@ -102,7 +102,9 @@ func CAName(directory string) string {
 
 // RecentFailures returns the times of the failed validations within FailureWindow.
 func (o Order) RecentFailures(now time.Time) []time.Time {
-	return slices.DeleteFunc(slices.Clone(o.FailedValidations), func(t time.Time) bool { return !now.Before(t.Add(FailureWindow)) })
+	return slices.DeleteFunc(slices.Clone(o.FailedValidations), func(t time.Time) bool {
+		return !now.Before(t.Add(FailureWindow))
+	})
 }
 
 // MaxLockLease is the maximum time for which a StorageLock is held without renewal.

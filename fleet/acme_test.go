@@ -41,7 +41,9 @@ func TestCAState_RecentOrders(t *testing.T) {
 }
 
 func TestCAName(t *testing.T) {
-	for in, want := range map[string]string{"https://ca.example:14000/dir": "ca.example:14000", "https://acme.example/directory": "acme.example", "odd": "odd"} {
+	for in, want := range map[string]string{
+		"https://ca.example:14000/dir": "ca.example:14000", "https://acme.example/directory": "acme.example", "odd": "odd",
+	} {
 		if got := fleet.CAName(in); got != want {
 			t.Errorf("CAName(%q) = %q, want %q", in, got, want)
 		}

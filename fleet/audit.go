@@ -71,10 +71,12 @@ func (e AuditEntry) Chain(prev string) (AuditEntry, error) {
 func VerifyAudit(entries []AuditEntry) error {
 	for i, e := range entries {
 		if (e.Seq == 1) != (e.Prev == AuditGenesis) {
-			return NewError(ErrCorrupt, "audit", "audit entry %d is inconsistent with the start of the chain: entries were removed or added", e.Seq)
+			return NewError(ErrCorrupt, "audit",
+				"audit entry %d is inconsistent with the start of the chain: entries were removed or added", e.Seq)
 		}
 		if i > 0 && (e.Seq != entries[i-1].Seq+1 || e.Prev != entries[i-1].Hash) {
-			return NewError(ErrCorrupt, "audit", "audit entry %d does not follow entry %d: entries were removed, added or reordered", e.Seq, entries[i-1].Seq)
+			return NewError(ErrCorrupt, "audit",
+				"audit entry %d does not follow entry %d: entries were removed, added or reordered", e.Seq, entries[i-1].Seq)
 		}
 		want, err := e.Chain(e.Prev)
 		if err != nil {
@@ -138,7 +140,8 @@ func (c AuditCheckpoint) Verify(key ed25519.PublicKey) error {
 		return err
 	}
 	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, b, c.Signature) {
-		return NewError(ErrCorrupt, "checkpoint", "the audit checkpoint at entry %d is not signed by this cluster's audit key: it was forged or changed", c.Seq)
+		return NewError(ErrCorrupt, "checkpoint",
+			"the audit checkpoint at entry %d is not signed by this cluster's audit key: it was forged or changed", c.Seq)
 	}
 	return nil
 }
@@ -174,9 +177,12 @@ func (s AuditSegment) Validate() error {
 	c := s.Checkpoint
 	switch {
 	case s.From == 0 || s.To < s.From || s.To-s.From >= MaxAuditSegment:
-		return Invalid("to", "an audit segment must have 1 to %d entries, got the range %d to %d", MaxAuditSegment, s.From, s.To)
+		return Invalid("to", "an audit segment must have 1 to %d entries, got the range %d to %d",
+			MaxAuditSegment, s.From, s.To)
 	case c.From != s.From || c.Seq != s.To || c.Hash != s.Hash:
-		return Invalid("checkpoint", "the checkpoint covers audit entries %d to %d with hash %s, but the segment covers %d to %d with hash %s", c.From, c.Seq, c.Hash, s.From, s.To, s.Hash)
+		return Invalid("checkpoint",
+			"the checkpoint covers audit entries %d to %d with hash %s, but the segment covers %d to %d with hash %s",
+			c.From, c.Seq, c.Hash, s.From, s.To, s.Hash)
 	case s.Bytes <= 0:
 		return Invalid("bytes", "an audit segment must not be empty")
 	}

@@ -14,8 +14,9 @@ func TestVerifyAudit(t *testing.T) {
 		prev, out := fleet.AuditGenesis, []fleet.AuditEntry{}
 		for i := range uint64(5) {
 			e, err := fleet.AuditEntry{
-				Seq: i + 1, Time: time.Unix(int64(i), 0).UTC(), Actor: fleet.Actor{Name: "t", Party: fleet.Vendor}, Operation: "host_put",
-				Object: "host/a.example.com", Before: json.RawMessage(`{"a":"\u003c"}`), After: json.RawMessage(`{"b":1}`),
+				Seq: i + 1, Time: time.Unix(int64(i), 0).UTC(), Actor: fleet.Actor{Name: "t", Party: fleet.Vendor},
+				Operation: "host_put",
+				Object:    "host/a.example.com", Before: json.RawMessage(`{"a":"\u003c"}`), After: json.RawMessage(`{"b":1}`),
 			}.Chain(prev)
 			if err != nil {
 				t.Fatal(err)
@@ -34,11 +35,17 @@ func TestVerifyAudit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, change := range map[string]func([]fleet.AuditEntry) []fleet.AuditEntry{
-		"reason changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Reason = "x"; return es },
-		"time changed":             func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Time = es[2].Time.Add(1); return es },
-		"actor changed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Name = "x"; return es },
-		"before changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Before = nil; return es },
-		"after changed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].After = json.RawMessage(`{}`); return es },
+		"reason changed": func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Reason = "x"; return es },
+		"time changed": func(es []fleet.AuditEntry) []fleet.AuditEntry {
+			es[2].Time = es[2].Time.Add(1)
+			return es
+		},
+		"actor changed":  func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Name = "x"; return es },
+		"before changed": func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Before = nil; return es },
+		"after changed": func(es []fleet.AuditEntry) []fleet.AuditEntry {
+			es[2].After = json.RawMessage(`{}`)
+			return es
+		},
 		"tenant changed":           func(es []fleet.AuditEntry) []fleet.AuditEntry { es[2].Tenant = "x"; return es },
 		"entry removed":            func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es[:2], es[3:]...) },
 		"entry added":              func(es []fleet.AuditEntry) []fleet.AuditEntry { return append(es, es[4]) },

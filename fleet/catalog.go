@@ -65,7 +65,8 @@ func (c Catalog) VersionStatus(n Node, now time.Time) *VersionStatus {
 	case i < 0:
 		u.State, u.Overdue = EndOfLife, fmt.Sprintf("release %s is no longer published", h.Release)
 	case c.Listed[i].IsEndOfLife(now):
-		u.State, u.Overdue = EndOfLife, fmt.Sprintf("support for release %s ended on %s", h.Release, c.Listed[i].SupportedUntil.UTC().Format(time.DateOnly))
+		u.State, u.Overdue = EndOfLife, fmt.Sprintf("support for release %s ended on %s", h.Release,
+			c.Listed[i].SupportedUntil.UTC().Format(time.DateOnly))
 	}
 	for _, f := range c.Findings {
 		if u.Overdue == "" && f.Release == h.Release && f.IsOpen() && !now.Before(f.Due()) {
@@ -90,7 +91,9 @@ func (c Catalog) CheckEnrollment(software string, now time.Time) error {
 		if !r.IsEndOfLife(now) {
 			break
 		}
-		return NewError(ErrDenied, "software", "the node runs release %s, which is too old: support for %s ended on %s; install a supported release from 'fleetctl release list'",
+		return NewError(ErrDenied, "software",
+			"the node runs release %s, which is too old: support for %s ended on %s; install a supported release "+
+				"from 'fleetctl release list'",
 			version, r.Version, r.SupportedUntil.UTC().Format(time.DateOnly))
 	}
 	return nil
@@ -200,7 +203,8 @@ func CheckFindings(findings []ReleaseFinding, r ListedRelease, override bool, re
 			continue
 		}
 		if !override {
-			return nil, NewError(ErrConflict, "release", "%s is open: choose an unaffected release, or pass --ignore-findings and --reason", f)
+			return nil, NewError(ErrConflict, "release",
+				"%s is open: choose an unaffected release, or pass --ignore-findings and --reason", f)
 		}
 		if reason == "" {
 			return nil, Invalid("reason", "a reason is required to deploy a release with %s", f)

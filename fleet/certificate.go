@@ -235,7 +235,9 @@ func ParseCertificatePolicy(s string) (CertificatePolicy, error) {
 	case "acme":
 		return CertificateACME, nil
 	}
-	return "", Invalid("certificate", "invalid certificate policy %q: use acme (ordered and renewed automatically), uploaded, or none (another CDN terminates TLS)", s)
+	return "", Invalid("certificate",
+		"invalid certificate policy %q: use acme (ordered and renewed automatically), uploaded, or none (another CDN "+
+			"terminates TLS)", s)
 }
 
 // String returns acme, uploaded or none.
@@ -281,7 +283,8 @@ var RevocationReasons = []RevocationReason{RevokeKeyCompromise, RevokeSuperseded
 // Validate returns an error unless r is in RevocationReasons.
 func (r RevocationReason) Validate() error {
 	if !slices.Contains(RevocationReasons, r) {
-		return Invalid("cause", "invalid revocation reason %q: use key_compromise, superseded, cessation_of_operation or unspecified", string(r))
+		return Invalid("cause",
+			"invalid revocation reason %q: use key_compromise, superseded, cessation_of_operation or unspecified", string(r))
 	}
 	return nil
 }
@@ -360,7 +363,8 @@ type RevocationRecord struct {
 func NewRevocation(c Certificate, reason RevocationReason, immediate bool) RevocationRecord {
 	return RevocationRecord{Chain: c.Chain, Revocation: Revocation{
 		ID: string(c.Host) + "/" + c.Serial, Host: c.Host, Tenant: c.Tenant, Generation: c.Generation, Serial: c.Serial,
-		Issuer: c.Issuer, SPKI: c.SPKI, CA: c.CA, NotAfter: c.NotAfter, Reason: reason, Immediate: immediate, State: RevocationWaiting,
+		Issuer: c.Issuer, SPKI: c.SPKI, CA: c.CA, NotAfter: c.NotAfter, Reason: reason, Immediate: immediate,
+		State: RevocationWaiting,
 	}}
 }
 

@@ -51,7 +51,8 @@ func (o Origin) Validate() error {
 func (o Origin) ParseConsul() (ConsulOrigin, error) {
 	const want = "use consul://SERVICE, optionally with ?dc=DATACENTER&tag=TAG&scheme=https"
 	u, err := url.Parse(o.URL)
-	if err != nil || !o.IsConsul() || u.Host == "" || u.Port() != "" || u.User != nil || (u.Path != "" && u.Path != "/") || u.Fragment != "" {
+	if err != nil || !o.IsConsul() || u.Host == "" || u.Port() != "" || u.User != nil ||
+		(u.Path != "" && u.Path != "/") || u.Fragment != "" {
 		return ConsulOrigin{}, Invalid("origin", "%q is not a Consul service: %s", o.URL, want)
 	}
 	c := ConsulOrigin{Service: u.Hostname(), Scheme: "http"}
@@ -71,11 +72,14 @@ func (o Origin) ParseConsul() (ConsulOrigin, error) {
 		case key == "scheme" && len(values) == 1 && (values[0] == "http" || values[0] == "https"):
 			c.Scheme = values[0]
 		default:
-			return ConsulOrigin{}, Invalid("origin", "%q: parameter %q is unknown or has an invalid value; %s", o.URL, key, want)
+			return ConsulOrigin{}, Invalid("origin", "%q: parameter %q is unknown or has an invalid value; %s",
+				o.URL, key, want)
 		}
 	}
 	if i := slices.IndexFunc(names, func(n string) bool { return !isConsulName(n) }); i >= 0 {
-		return ConsulOrigin{}, Invalid("origin", "%q: invalid Consul name %q: use 1 to %d letters, digits, '-', '_', '.', '=' or ':'", o.URL, names[i], maxConsulName)
+		return ConsulOrigin{}, Invalid("origin",
+			"%q: invalid Consul name %q: use 1 to %d letters, digits, '-', '_', '.', '=' or ':'", o.URL,
+			names[i], maxConsulName)
 	}
 	return c, nil
 }

@@ -13,8 +13,10 @@ import (
 
 func TestOrigin_ParseConsul(t *testing.T) {
 	for url, want := range map[string]fleet.ConsulOrigin{
-		"consul://web":                        {Service: "web", Scheme: "http"},
-		"consul://Web_1.x?dc=eu1&tag=b&tag=a": {Service: "Web_1.x", Datacenter: "eu1", Tags: []string{"a", "b"}, Scheme: "http"},
+		"consul://web": {Service: "web", Scheme: "http"},
+		"consul://Web_1.x?dc=eu1&tag=b&tag=a": {
+			Service: "Web_1.x", Datacenter: "eu1", Tags: []string{"a", "b"}, Scheme: "http",
+		},
 		"consul://web?scheme=https&tag=v=1:2": {Service: "web", Tags: []string{"v=1:2"}, Scheme: "https"},
 		"consul://web/?tag=a&tag=a":           {Service: "web", Tags: []string{"a"}, Scheme: "http"},
 	} {
@@ -31,8 +33,10 @@ func TestOrigin_ParseConsul(t *testing.T) {
 		}
 	}
 	for _, url := range []string{
-		"consul:web", "consul://", "consul://web:80", "consul://u@web", "consul://web/v1", "consul://web#x", "consul://..", "consul://w%20b", "consul://web?port=1",
-		"consul://web?dc=a&dc=b", "consul://web?dc=", "consul://web?tag=a/b", "consul://web?tag=a%26token=x", "consul://web?scheme=ftp", "consul://web?a;b",
+		"consul:web", "consul://", "consul://web:80", "consul://u@web", "consul://web/v1", "consul://web#x",
+		"consul://..", "consul://w%20b", "consul://web?port=1",
+		"consul://web?dc=a&dc=b", "consul://web?dc=", "consul://web?tag=a/b", "consul://web?tag=a%26token=x",
+		"consul://web?scheme=ftp", "consul://web?a;b",
 		"consul://" + strings.Repeat("a", 129), "consul://web?" + strings.Repeat("tag=a&", 9), "Consul://we b",
 	} {
 		o := fleet.Origin{URL: url}
@@ -53,7 +57,8 @@ func TestConsulOrigin_Query(t *testing.T) {
 		}
 		return c.Query()
 	}
-	if a, b := query("consul://web?tag=b&tag=a&dc=x"), query("consul://web?dc=x&scheme=https&tag=a&tag=b"); a != b || a != "web?dc=x&tag=a&tag=b" {
+	if a, b := query("consul://web?tag=b&tag=a&dc=x"), query("consul://web?dc=x&scheme=https&tag=a&tag=b"); a != b ||
+		a != "web?dc=x&tag=a&tag=b" {
 		t.Error(a, b)
 	}
 	if a := query("consul://web?scheme=https"); a != "web" {
@@ -74,7 +79,15 @@ func TestInstance_Origin(t *testing.T) {
 			t.Errorf("got %s (%v), want %s", got.URL, err, want)
 		}
 	}
-	for _, i := range []fleet.Instance{{}, {Address: "a/b"}, {Address: "x@203.0.113.7"}, {Address: "203.0.113.7", Port: -1}, {Address: "203.0.113.7", Port: 65536}, {Address: "one"}, {Address: "fe80::1%eth0", Port: 80}} {
+	for _, i := range []fleet.Instance{
+		{},
+		{Address: "a/b"},
+		{Address: "x@203.0.113.7"},
+		{Address: "203.0.113.7", Port: -1},
+		{Address: "203.0.113.7", Port: 65536},
+		{Address: "one"},
+		{Address: "fe80::1%eth0", Port: 80},
+	} {
 		if _, err := i.Origin("http").Parse(); err == nil {
 			t.Errorf("%+v was accepted as an origin", i)
 		}
@@ -82,13 +95,20 @@ func TestInstance_Origin(t *testing.T) {
 }
 
 func TestHost_Servers(t *testing.T) {
-	h := fleet.Host{Name: "a.example.com", Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "consul://web"}}}}
+	h := fleet.Host{
+		Name: "a.example.com",
+		Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "consul://web"}}},
+	}
 	resolved := func(urls ...string) fleet.HostOrigins {
 		r := fleet.ResolvedOrigin{URL: "consul://web"}
 		for _, u := range urls {
 			r.Instances = append(r.Instances, fleet.Origin{URL: u})
 		}
-		return fleet.HostOrigins{Host: h.Name, Services: []fleet.ResolvedOrigin{{URL: "consul://old", Instances: []fleet.Origin{{URL: "http://203.0.113.9"}}}, r}}
+		return fleet.HostOrigins{
+			Host: h.Name, Services: []fleet.ResolvedOrigin{
+				{URL: "consul://old", Instances: []fleet.Origin{{URL: "http://203.0.113.9"}}}, r,
+			},
+		}
 	}
 	var all []string
 	for range 2 * fleet.MaxOriginsPerHost {
@@ -105,7 +125,12 @@ func TestHost_Servers(t *testing.T) {
 		{"instances replace the service", resolved("http://203.0.113.7", "http://203.0.113.8"), nil, 3, "http://203.0.113.8"},
 		{"duplicate instance", resolved("http://203.0.113.7", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
 		{"disallowed instance", resolved("http://10.0.0.1", "http://203.0.113.7"), nil, 2, "http://203.0.113.7"},
-		{"allowlisted instance", resolved("http://10.0.0.1"), []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, 2, "http://10.0.0.1"},
+		{
+			"allowlisted instance", resolved("http://10.0.0.1"),
+			[]netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+			2,
+			"http://10.0.0.1",
+		},
 		{"origin limit", resolved(all...), nil, fleet.MaxOriginsPerHost, all[fleet.MaxOriginsPerHost-2]},
 	} {
 		got := h.Servers(tt.resolved, tt.allowed)

@@ -73,8 +73,14 @@ type IntegrationStop struct {
 // matched rule.
 func (s IntegrationStop) Notice(i Integration) Event {
 	return Event{
-		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, i.Tenant, s.At.UnixNano())), Time: s.At, Tenant: i.Tenant, Type: AttackIntegration,
-		Rules: []MatchedRule{{ID: string(i.ID), Message: "delivery is stopped until the integration is updated or enabled: " + s.Reason, Severity: "error"}},
+		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, i.Tenant, s.At.UnixNano())), Time: s.At, Tenant: i.Tenant,
+		Type: AttackIntegration,
+		Rules: []MatchedRule{
+			{
+				ID:      string(i.ID),
+				Message: "delivery is stopped until the integration is updated or enabled: " + s.Reason, Severity: "error",
+			},
+		},
 	}
 }
 

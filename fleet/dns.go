@@ -103,7 +103,8 @@ func (s NodeSpec) EffectiveWeight() int {
 // Validate checks the invariants of s.
 func (s DNSSet) Validate() error {
 	if s.Key != DNSSetKey(s.Group, s.Regions) || len(s.Regions) > MaxRegionsPerHost {
-		return Invalid("dns_set", "key %.80q does not match group %s and regions %s", s.Key, s.Group, strings.Join(asStrings(s.Regions), ", "))
+		return Invalid("dns_set", "key %.80q does not match group %s and regions %s", s.Key, s.Group,
+			strings.Join(asStrings(s.Regions), ", "))
 	}
 	return ValidateID("group", s.Group)
 }

@@ -144,7 +144,8 @@ func Authorize(id DutyID, form Form, party Party) error {
 	case NoParty:
 		return NewError(ErrDenied, "duty", "%s (%s) is not provided in the form %s", d.Title, d.ID, form)
 	case Vendor, Client:
-		return NewError(ErrDenied, "duty", "%s (%s) belongs to the %s in the form %s: contact that party", d.Title, d.ID, owner, form)
+		return NewError(ErrDenied, "duty", "%s (%s) belongs to the %s in the form %s: contact that party", d.Title,
+			d.ID, owner, form)
 	}
 	return NewError(ErrDenied, "duty", "%s has no owner in the form %s", d.ID, form)
 }

@@ -48,7 +48,8 @@ func TestAuthorize(t *testing.T) {
 		}
 		for j, form := range fleet.Forms {
 			for _, party := range []fleet.Party{fleet.Vendor, fleet.Client} {
-				allowed := cells[j+1] == "*" || (cells[j+1] == "V" && party == fleet.Vendor) || (cells[j+1] == "C" && party == fleet.Client)
+				allowed := cells[j+1] == "*" || (cells[j+1] == "V" && party == fleet.Vendor) ||
+					(cells[j+1] == "C" && party == fleet.Client)
 				err := fleet.Authorize(fleet.DutyID(cells[0]), form, party)
 				if allowed != (err == nil) || (err != nil && !errors.Is(err, fleet.ErrDenied)) {
 					t.Errorf("%s in %s by the %s: %v", cells[0], form, party, err)
@@ -75,7 +76,8 @@ func TestAuthorize_ErrorMessages(t *testing.T) {
 		{fleet.DutyAttestation, fleet.OnPremise, fleet.Client, "is not provided in the form on_premise"},
 		{"D99", fleet.Hybrid, fleet.Vendor, "unknown duty"},
 	} {
-		if err := fleet.Authorize(tc.duty, tc.form, tc.party); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), tc.wantErr) {
+		if err := fleet.Authorize(tc.duty, tc.form, tc.party); !errors.Is(err, fleet.ErrDenied) ||
+			!strings.Contains(err.Error(), tc.wantErr) {
 			t.Errorf("got %v, want %q", err, tc.wantErr)
 		}
 	}

@@ -182,7 +182,8 @@ func (e Event) validateCounts() error {
 		}
 	}
 	if e.SampledCount > maxEventCount || e.DetectedTotal > maxEventCount {
-		return Invalid("sampled_count", "sampled count %d or detected total %d is too high; the limit is %d", e.SampledCount, e.DetectedTotal, uint64(maxEventCount))
+		return Invalid("sampled_count", "sampled count %d or detected total %d is too high; the limit is %d",
+			e.SampledCount, e.DetectedTotal, uint64(maxEventCount))
 	}
 	return nil
 }
@@ -192,7 +193,8 @@ func (e Event) validateSizes() error {
 		return Invalid("type", "the attack type has %d bytes: use 1 to 32", len(e.Type))
 	}
 	if len(e.Rules) > maxEventRules || len(e.MaskedPoints) > maxEventPoints {
-		return NewError(ErrTooLarge, "rules", "%d rules and %d masked points; the limits are %d and %d", len(e.Rules), len(e.MaskedPoints), maxEventRules, maxEventPoints)
+		return NewError(ErrTooLarge, "rules", "%d rules and %d masked points; the limits are %d and %d", len(e.Rules),
+			len(e.MaskedPoints), maxEventRules, maxEventPoints)
 	}
 	for _, t := range e.textFields() {
 		if len(*t.value) > t.max {
@@ -204,7 +206,8 @@ func (e Event) validateSizes() error {
 		payloads += len(p)
 	}
 	if payloads > MaxPayloadBytes || len(e.Payloads) > maxEventRules {
-		return NewError(ErrTooLarge, "payloads", "%d payloads of %d bytes; the limits are %d and %d", len(e.Payloads), payloads, maxEventRules, MaxPayloadBytes)
+		return NewError(ErrTooLarge, "payloads", "%d payloads of %d bytes; the limits are %d and %d", len(e.Payloads),
+			payloads, maxEventRules, MaxPayloadBytes)
 	}
 	return nil
 }
@@ -255,7 +258,8 @@ func (e *Event) textFields() []eventText {
 	}
 	for i := range e.Rules {
 		r := &e.Rules[i]
-		ts = append(ts, eventText{"rule id", &r.ID, 63}, eventText{"rule message", &r.Message, maxEventText}, eventText{"rule severity", &r.Severity, 63})
+		ts = append(ts, eventText{"rule id", &r.ID, 63}, eventText{"rule message", &r.Message, maxEventText},
+			eventText{"rule severity", &r.Severity, 63})
 	}
 	return ts
 }
@@ -325,10 +329,12 @@ func NewAttackID(group string, at time.Time) AttackID {
 func ParseAttackID(id AttackID) (group string, at time.Time, err error) {
 	group, timestamp, _ := strings.Cut(string(id), "-")
 	n, err := strconv.ParseInt(timestamp, 36, 64)
-	if raw, hexErr := hex.DecodeString(group); err == nil && hexErr == nil && len(raw) == 12 && n >= 0 && NewAttackID(group, time.Unix(0, n)) == id {
+	if raw, hexErr := hex.DecodeString(group); err == nil && hexErr == nil && len(raw) == 12 && n >= 0 &&
+		NewAttackID(group, time.Unix(0, n)) == id {
 		return group, time.Unix(0, n).UTC(), nil
 	}
-	return "", time.Time{}, Invalid("attack_id", "invalid attack ID %.100q: run 'fleetctl attack list' to find the ID", string(id))
+	return "", time.Time{}, Invalid("attack_id", "invalid attack ID %.100q: run 'fleetctl attack list' to find the ID",
+		string(id))
 }
 
 // EventLedger reconciles a node's count of a tenant's hits with the stored events:
@@ -387,7 +393,8 @@ func (r Report) validateSpooled() error {
 			return err
 		}
 		if _, err := time.Parse(time.DateOnly, t.Day); err != nil || t.Detected > maxEventCount {
-			return Invalid("spooled", "%d hits on %.20q: use a date such as 2026-11-05 and at most %d hits", t.Detected, t.Day, uint64(maxEventCount))
+			return Invalid("spooled", "%d hits on %.20q: use a date such as 2026-11-05 and at most %d hits", t.Detected,
+				t.Day, uint64(maxEventCount))
 		}
 	}
 	return nil
@@ -410,10 +417,13 @@ func (a *EventLedger) Explain() {
 		text = fmt.Sprintf("does NOT balance: %d hits are missing for an unknown reason: check for events that members rejected "+
 			"and for corrupt events in the node's log", a.Missing)
 	case a.Surplus > 0:
-		text = fmt.Sprintf("does NOT balance: the events contain %d more hits than the node counted: two machines may share this node identity", a.Surplus)
+		text = fmt.Sprintf(
+			"does NOT balance: the events contain %d more hits than the node counted: two machines may share this node identity",
+			a.Surplus)
 	}
 	if a.Spooled > 0 {
-		text += fmt.Sprintf("; %d are in transit: if this persists, see 'Events are delayed or missing' in the runbook", a.Spooled)
+		text += fmt.Sprintf("; %d are in transit: if this persists, see 'Events are delayed or missing' in the runbook",
+			a.Spooled)
 	}
 	for _, reason := range []string{"queue", "full", "disk", "time"} {
 		if n := a.Dropped[reason]; n > 0 {

@@ -30,7 +30,9 @@ func TestEvent_Truncate(t *testing.T) {
 			for range 100 {
 				e.Payloads = append(e.Payloads, s)
 				e.MaskedPoints = append(e.MaskedPoints, s)
-				e.Rules = append(e.Rules, fleet.MatchedRule{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"})
+				e.Rules = append(e.Rules, fleet.MatchedRule{
+					ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical",
+				})
 			}
 			if err := e.Validate(); !errors.Is(err, fleet.ErrTooLarge) {
 				t.Fatalf("before truncation: got %v, want ErrTooLarge", err)
@@ -83,7 +85,9 @@ func TestParseEventID(t *testing.T) {
 	if err != nil || n != "n1" || b != "b1" || s != 42 {
 		t.Error(n, b, s, err)
 	}
-	for _, bad := range []fleet.EventID{"", "n1:b1", "n1:b1:x", "n1:b1:-1", "n1:b1:+1", "n1:b1:01", "n1:b1:1:1", "N:b:1", "a:b:18446744073709551615"} {
+	for _, bad := range []fleet.EventID{
+		"", "n1:b1", "n1:b1:x", "n1:b1:-1", "n1:b1:+1", "n1:b1:01", "n1:b1:1:1", "N:b:1", "a:b:18446744073709551615",
+	} {
 		if _, _, _, err := fleet.ParseEventID(bad); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%q: got %v, want ErrInvalid", bad, err)
 		}

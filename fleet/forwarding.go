@@ -55,7 +55,8 @@ const (
 // Equal reports whether f and g are the same settings.
 func (f Forwarding) Equal(g Forwarding) bool {
 	return slices.Equal(f.UpgradeProtocols, g.UpgradeProtocols) && f.Affinity == g.Affinity && f.Health == g.Health &&
-		f.ConnectSeconds == g.ConnectSeconds && f.ResponseSeconds == g.ResponseSeconds && f.MaxConnections == g.MaxConnections &&
+		f.ConnectSeconds == g.ConnectSeconds && f.ResponseSeconds == g.ResponseSeconds &&
+		f.MaxConnections == g.MaxConnections &&
 		f.IdleSeconds == g.IdleSeconds && f.MaxBodyBytes == g.MaxBodyBytes && f.PreservePath == g.PreservePath
 }
 
@@ -89,7 +90,8 @@ func (h HealthCheck) Timeout() time.Duration { return time.Duration(h.TimeoutSec
 // Validate checks the invariants of f.
 func (f Forwarding) Validate() error {
 	if f.Affinity != AffinityNone && f.Affinity != AffinityClientIP {
-		return Invalid("forwarding.affinity", "invalid affinity %q: use client_ip, or leave it empty for round robin", string(f.Affinity))
+		return Invalid("forwarding.affinity", "invalid affinity %q: use client_ip, or leave it empty for round robin",
+			string(f.Affinity))
 	}
 	h := f.Health
 	for _, n := range []struct {
@@ -106,11 +108,13 @@ func (f Forwarding) Validate() error {
 		{"health.healthy", h.Healthy, 20},
 	} {
 		if n.value < 0 || n.value > n.max {
-			return Invalid("forwarding."+n.field, "%s of %d is out of range: use at most %d, or 0 for the default", n.field, n.value, n.max)
+			return Invalid("forwarding."+n.field, "%s of %d is out of range: use at most %d, or 0 for the default",
+				n.field, n.value, n.max)
 		}
 	}
 	if f.MaxBodyBytes < 0 || f.MaxBodyBytes > MaxBodyBytesLimit {
-		return Invalid("forwarding.max_body_bytes", "maximum body size of %d bytes is out of range: use at most 1 TiB, or 0 for the default of 1 GiB", f.MaxBodyBytes)
+		return Invalid("forwarding.max_body_bytes",
+			"maximum body size of %d bytes is out of range: use at most 1 TiB, or 0 for the default of 1 GiB", f.MaxBodyBytes)
 	}
 	if err := validateUpgradeProtocols(f.UpgradeProtocols); err != nil {
 		return err
@@ -121,8 +125,10 @@ func (f Forwarding) Validate() error {
 	switch {
 	case h.Path == "":
 		return Invalid("forwarding.health.path", "a health check needs a path, such as /healthz")
-	case len(h.Path) > maxHealthPath || h.Path[0] != '/' || strings.ContainsFunc(h.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
-		return Invalid("forwarding.health.path", "invalid path %.80q: it must begin with '/' and have at most %d bytes of printable ASCII", h.Path, maxHealthPath)
+	case len(h.Path) > maxHealthPath || h.Path[0] != '/' ||
+		strings.ContainsFunc(h.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
+		return Invalid("forwarding.health.path",
+			"invalid path %.80q: it must begin with '/' and have at most %d bytes of printable ASCII", h.Path, maxHealthPath)
 	}
 	return nil
 }
@@ -156,7 +162,8 @@ func (o Origin) validateTLS() error {
 	}
 	if o.ServerName != "" {
 		if _, err := ParseHostName(o.ServerName); err != nil {
-			return Invalid("origin", "%s: invalid TLS server name %q: use a full name such as origin.example.com", o.URL, o.ServerName)
+			return Invalid("origin", "%s: invalid TLS server name %q: use a full name such as origin.example.com",
+				o.URL, o.ServerName)
 		}
 	}
 	if o.CA != "" {
@@ -209,7 +216,8 @@ func IsHTTPUpgrade(protocol string) bool {
 func validateUpgradeProtocols(protocols []string) error {
 	const field = "forwarding.upgrade_protocols"
 	if len(protocols) > maxUpgradeProtocols {
-		return Invalid(field, "%d upgrade protocols exceed the maximum of %d: remove some", len(protocols), maxUpgradeProtocols)
+		return Invalid(field, "%d upgrade protocols exceed the maximum of %d: remove some", len(protocols),
+			maxUpgradeProtocols)
 	}
 	for _, p := range protocols {
 		// RFC 9110 section 7.8: protocol-name ["/" protocol-version].
@@ -219,8 +227,9 @@ func validateUpgradeProtocols(protocols []string) error {
 				p, maxUpgradeProtocolLength)
 		}
 		if IsHTTPUpgrade(p) {
-			return Invalid(field, "upgrade to %s is never allowed, because the requests that follow would bypass inspection: "+
-				"for an origin that needs cleartext HTTP/2, use an h2c:// origin URL", p)
+			return Invalid(field,
+				"upgrade to %s is never allowed, because the requests that follow would bypass inspection: "+
+					"for an origin that needs cleartext HTTP/2, use an h2c:// origin URL", p)
 		}
 	}
 	return nil

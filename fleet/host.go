@@ -233,7 +233,8 @@ func (h Host) Validate() error {
 		return err
 	}
 	if n := len(h.Spec.Origins); n == 0 || n > MaxOriginsPerHost {
-		return Invalid("origins", "host %s has %d origins: specify 1 to %d, for example --origin https://203.0.113.10", h.Name, n, MaxOriginsPerHost)
+		return Invalid("origins", "host %s has %d origins: specify 1 to %d, for example --origin https://203.0.113.10",
+			h.Name, n, MaxOriginsPerHost)
 	}
 	if n := len(h.Spec.Regions); n > MaxRegionsPerHost {
 		return Invalid("regions", "host %s has %d regions; the limit is %d", h.Name, n, MaxRegionsPerHost)
@@ -247,8 +248,9 @@ func (h Host) Validate() error {
 		return err
 	}
 	if h.Spec.Certificate == CertificateNone && (h.Spec.TLS.ClientAuth != ClientAuthNone || h.Spec.TLS.HSTS.MaxAge > 0) {
-		return Invalid("certificate", "host %s does not terminate TLS at the edge, so it cannot use client certificates or HSTS: remove "+
-			"client_auth and hsts, or set certificate to uploaded", h.Name)
+		return Invalid("certificate",
+			"host %s does not terminate TLS at the edge, so it cannot use client certificates or HSTS: remove "+
+				"client_auth and hsts, or set certificate to uploaded", h.Name)
 	}
 	return h.Spec.validateEdge()
 }

@@ -80,7 +80,8 @@ func (t HostTLS) Validate() error {
 	}
 	switch h := t.HSTS; {
 	case h.MaxAge < 0 || h.MaxAge > MaxHSTSSeconds:
-		return Invalid("tls.hsts", "max-age of %d seconds is out of range: use at most %d (two years), or 0 for no header", h.MaxAge, MaxHSTSSeconds)
+		return Invalid("tls.hsts",
+			"max-age of %d seconds is out of range: use at most %d (two years), or 0 for no header", h.MaxAge, MaxHSTSSeconds)
 	case h.MaxAge == 0 && (h.IncludeSubdomains || h.Preload):
 		return Invalid("tls.hsts", "subdomains and preload need a max-age, such as %d seconds", minPreloadSeconds)
 	case h.Preload && (h.MaxAge < minPreloadSeconds || !h.IncludeSubdomains):
@@ -89,7 +90,8 @@ func (t HostTLS) Validate() error {
 	switch t.ClientAuth {
 	case ClientAuthNone:
 		if t.ClientCA != "" {
-			return Invalid("tls.client_auth", "a client CA is set, but client certificates are not requested: set client_auth to required or optional")
+			return Invalid("tls.client_auth",
+				"a client CA is set, but client certificates are not requested: set client_auth to required or optional")
 		}
 		return nil
 	case ClientAuthOptional, ClientAuthRequired:
@@ -98,7 +100,8 @@ func (t HostTLS) Validate() error {
 		}
 		return validateCAPEM("tls.client_ca", t.ClientCA)
 	}
-	return Invalid("tls.client_auth", "invalid client authentication %q: use optional or required, or leave it empty", string(t.ClientAuth))
+	return Invalid("tls.client_auth", "invalid client authentication %q: use optional or required, or leave it empty",
+		string(t.ClientAuth))
 }
 
 // validateCAPEM checks the size and PEM framing of a CA bundle. X.509 parsing is left to ParseCAs because it varies
@@ -114,7 +117,8 @@ func validateCAPEM(field, text string) error {
 		case block == nil:
 			return Invalid(field, "the CA bundle is not PEM: certificates must begin with -----BEGIN CERTIFICATE-----")
 		case strings.Contains(block.Type, "PRIVATE KEY"):
-			return Invalid(field, "the CA bundle contains a private key: provide only certificates, and treat the key as compromised")
+			return Invalid(field,
+				"the CA bundle contains a private key: provide only certificates, and treat the key as compromised")
 		case block.Type != "CERTIFICATE":
 			return Invalid(field, "unexpected PEM block %.40q: provide only CERTIFICATE blocks", block.Type)
 		}
@@ -138,7 +142,9 @@ func ParseCAs(field, text string) (*x509.CertPool, error) {
 			return nil, Invalid(field, "parse certificate %d: %v", i, err)
 		}
 		if !c.IsCA || c.KeyUsage != 0 && c.KeyUsage&x509.KeyUsageCertSign == 0 {
-			return nil, Invalid(field, "certificate %d (%.80s) is not a CA certificate: provide the issuer's certificate instead of the leaf", i, c.Subject)
+			return nil, Invalid(field,
+				"certificate %d (%.80s) is not a CA certificate: provide the issuer's certificate instead of the leaf",
+				i, c.Subject)
 		}
 		pool.AddCert(c)
 		block, rest = pem.Decode(rest)

@@ -25,7 +25,10 @@ func certificate(t *testing.T, isCA bool) (cert, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC), IsCA: isCA, BasicConstraintsValid: true}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC), IsCA: isCA,
+		BasicConstraintsValid: true,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, k.Public(), k) //nolint:forbidigo // test certificate generation
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +76,10 @@ func TestHostTLS_Validate(t *testing.T) {
 		{"CA with trailing data", auth(fleet.ClientAuthRequired, ca+"hello"), "PEM"},
 		{"blank CA", auth(fleet.ClientAuthRequired, " \n"), "0 CA certificates"},
 		{"CA with a private key", auth(fleet.ClientAuthRequired, ca+key), "private key"},
-		{"too many CA certificates", auth(fleet.ClientAuthRequired, strings.Repeat(ca, fleet.MaxCACertificates+1)), "CA certificates"},
+		{
+			"too many CA certificates", auth(fleet.ClientAuthRequired, strings.Repeat(ca, fleet.MaxCACertificates+1)),
+			"CA certificates",
+		},
 		{"oversized CA bundle", auth(fleet.ClientAuthRequired, strings.Repeat(" ", fleet.MaxCABytes)+ca), "the limit is"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -98,11 +104,14 @@ func TestHostTLS_Validate(t *testing.T) {
 		if err := (fleet.HostSpec{TLS: auth(fleet.ClientAuthRequired, text)}).CheckCAs(); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: got %v, want ErrInvalid", name, err)
 		}
-		if err := (fleet.HostSpec{Origins: []fleet.Origin{{CA: ca}, {CA: text}}}).CheckCAs(); !errors.Is(err, fleet.ErrInvalid) {
+		if err := (fleet.HostSpec{Origins: []fleet.Origin{{CA: ca}, {CA: text}}}).CheckCAs(); !errors.Is(err,
+			fleet.ErrInvalid) {
 			t.Errorf("%s as origin CA: got %v, want ErrInvalid", name, err)
 		}
 	}
-	if err := (fleet.HostSpec{TLS: auth(fleet.ClientAuthRequired, ca), Origins: []fleet.Origin{{}, {CA: ca}}}).CheckCAs(); err != nil {
+	if err := (fleet.HostSpec{
+		TLS: auth(fleet.ClientAuthRequired, ca), Origins: []fleet.Origin{{}, {CA: ca}},
+	}).CheckCAs(); err != nil {
 		t.Error(err)
 	}
 }
@@ -124,7 +133,11 @@ func TestForwarding_Validate(t *testing.T) {
 		{"round robin", fleet.HostSpec{}, ""},
 		{"affinity", fleet.HostSpec{Forwarding: fleet.Forwarding{Affinity: fleet.AffinityClientIP}}, ""},
 		{"unknown affinity", fleet.HostSpec{Forwarding: fleet.Forwarding{Affinity: "cookie"}}, "client_ip"},
-		{"limits", fleet.HostSpec{Forwarding: fleet.Forwarding{ConnectSeconds: 60, ResponseSeconds: 600, MaxConnections: 10_000}}, ""},
+		{
+			"limits", fleet.HostSpec{
+				Forwarding: fleet.Forwarding{ConnectSeconds: 60, ResponseSeconds: 600, MaxConnections: 10_000},
+			}, "",
+		},
 		{"timeout too long", fleet.HostSpec{Forwarding: fleet.Forwarding{ConnectSeconds: 61}}, "connect_seconds"},
 		{"negative timeout", fleet.HostSpec{Forwarding: fleet.Forwarding{ResponseSeconds: -1}}, "out of range"},
 		{"largest body", fleet.HostSpec{Forwarding: fleet.Forwarding{MaxBodyBytes: 1 << 40}}, ""},
@@ -147,10 +160,19 @@ func TestForwarding_Validate(t *testing.T) {
 		{"health check path too long", check(fleet.HealthCheck{Path: "/" + strings.Repeat("a", 1024)}), "invalid path"},
 		{"health check interval too long", check(fleet.HealthCheck{Path: "/", IntervalSeconds: 3601}), "interval"},
 		{"server name and CA", origin(fleet.Origin{URL: "https://203.0.113.1", ServerName: "o.example.net", CA: ca}), ""},
-		{"server name for a Consul service", origin(fleet.Origin{URL: "consul://web?scheme=https", ServerName: "o.example.net"}), ""},
-		{"server name without TLS", origin(fleet.Origin{URL: "http://203.0.113.1", ServerName: "o.example.net"}), "does not use TLS"},
+		{
+			"server name for a Consul service",
+			origin(fleet.Origin{URL: "consul://web?scheme=https", ServerName: "o.example.net"}), "",
+		},
+		{
+			"server name without TLS", origin(fleet.Origin{URL: "http://203.0.113.1", ServerName: "o.example.net"}),
+			"does not use TLS",
+		},
 		{"CA without TLS", origin(fleet.Origin{URL: "h2c://203.0.113.1", CA: ca}), "does not use TLS"},
-		{"wildcard server name", origin(fleet.Origin{URL: "https://203.0.113.1", ServerName: "*.example.net"}), "invalid TLS server name"},
+		{
+			"wildcard server name", origin(fleet.Origin{URL: "https://203.0.113.1", ServerName: "*.example.net"}),
+			"invalid TLS server name",
+		},
 		{"origin CA is not PEM", origin(fleet.Origin{URL: "https://203.0.113.1", CA: "hello"}), "PEM"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -159,7 +181,8 @@ func TestForwarding_Validate(t *testing.T) {
 			if tc.spec.Origins != nil {
 				h.Spec.Origins = tc.spec.Origins
 			}
-			if err := h.Validate(); (err == nil) != (tc.wantErr == "") || err != nil && !strings.Contains(err.Error(), tc.wantErr) {
+			if err := h.Validate(); (err == nil) != (tc.wantErr == "") ||
+				err != nil && !strings.Contains(err.Error(), tc.wantErr) {
 				t.Errorf("got %v, want %q", err, tc.wantErr)
 			}
 		})

@@ -43,7 +43,9 @@ const (
 // ValidateID returns an error for the named field unless s is a valid identifier.
 func ValidateID[T ~string](field string, s T) error {
 	if !validID(string(s)) {
-		return Invalid(field, "%q is not a valid %s: use 1 to 63 of a-z, 0-9 and '-', starting and ending with a letter or digit", string(s), field)
+		return Invalid(field,
+			"%q is not a valid %s: use 1 to 63 of a-z, 0-9 and '-', starting and ending with a letter or digit",
+			string(s), field)
 	}
 	return nil
 }

@@ -15,7 +15,9 @@ func TestValidateID(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for _, s := range []string{"", "-a", "a-", "A", "a.b", "a_b", "a b", "a/b", "*", ">", "ä", "a\x00", strings.Repeat("a", 64)} {
+	for _, s := range []string{
+		"", "-a", "a-", "A", "a.b", "a_b", "a b", "a/b", "*", ">", "ä", "a\x00", strings.Repeat("a", 64),
+	} {
 		err := fleet.ValidateID("node", fleet.NodeID(s))
 		var e *fleet.Error
 		if !errors.As(err, &e) || e.Field != "node" || !errors.Is(err, fleet.ErrInvalid) {
@@ -34,8 +36,10 @@ func TestParseSPIFFE(t *testing.T) {
 		}
 	}
 	for _, uri := range []string{
-		"", "spiffe://c1", "spiffe://c1/node", "spiffe://c1/node/", "spiffe://c1/node/n1/x", "spiffe://c1/admin/n1", "spiffe:///node/n1",
-		"https://c1/node/n1", "spiffe://c1/node/n.1", "spiffe://c1/node/*", "spiffe://C1/node/n1", "spiffe://c1/NODE/n1", "SPIFFE://c1/node/n1", "spiffe://c1/node/n1?x",
+		"", "spiffe://c1", "spiffe://c1/node", "spiffe://c1/node/", "spiffe://c1/node/n1/x", "spiffe://c1/admin/n1",
+		"spiffe:///node/n1",
+		"https://c1/node/n1", "spiffe://c1/node/n.1", "spiffe://c1/node/*", "spiffe://C1/node/n1",
+		"spiffe://c1/NODE/n1", "SPIFFE://c1/node/n1", "spiffe://c1/node/n1?x",
 	} {
 		if got, err := fleet.ParseSPIFFE(uri); !errors.Is(err, fleet.ErrDenied) || got != (fleet.Identity{}) {
 			t.Errorf("%q: got %+v, %v, want ErrDenied", uri, got, err)
@@ -62,13 +66,17 @@ func FuzzParseSPIFFE(f *testing.F) {
 }
 
 func TestParseHostName(t *testing.T) {
-	for _, s := range []string{"a.b", "api.example.com", "xn--bcher-kva.example", "1.example", strings.Repeat(strings.Repeat("a", 49)+".", 5) + "bcd"} {
+	for _, s := range []string{
+		"a.b", "api.example.com", "xn--bcher-kva.example", "1.example",
+		strings.Repeat(strings.Repeat("a", 49)+".", 5) + "bcd",
+	} {
 		if n, err := fleet.ParseHostName(s); err != nil || string(n) != s {
 			t.Errorf("%q: %q, %v", s, n, err)
 		}
 	}
 	for _, s := range []string{
-		"", "localhost", "a.b.", ".a.b", "a..b", "A.b", "*.example.com", "_acme.example.com", "a b.c", "-a.b", "a-.b", "192.0.2.1", "1.2.3", "[2001:db8::1]", "2001:db8::1",
+		"", "localhost", "a.b.", ".a.b", "a..b", "A.b", "*.example.com", "_acme.example.com", "a b.c", "-a.b", "a-.b",
+		"192.0.2.1", "1.2.3", "[2001:db8::1]", "2001:db8::1",
 		"ä.example", "a.b\n", strings.Repeat("a", 64) + ".example", strings.Repeat("a.", 127),
 	} {
 		if n, err := fleet.ParseHostName(s); !errors.Is(err, fleet.ErrInvalid) {

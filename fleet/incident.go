@@ -87,10 +87,13 @@ const (
 // Validate checks the invariants of s.
 func (s IncidentSpec) Validate() error {
 	if s.Title == "" || len(s.Title) > MaxIncidentTitle {
-		return Invalid("title", "the title has %d bytes: describe the problem in 1 to %d bytes", len(s.Title), MaxIncidentTitle)
+		return Invalid("title", "the title has %d bytes: describe the problem in 1 to %d bytes", len(s.Title),
+			MaxIncidentTitle)
 	}
 	if len(s.Nodes) > MaxIncidentLinks || len(s.Tenants) > MaxIncidentLinks {
-		return NewError(ErrTooLarge, "links", "%d nodes and %d tenants; the limit is %d each: specify the group instead", len(s.Nodes), len(s.Tenants), MaxIncidentLinks)
+		return NewError(ErrTooLarge, "links",
+			"%d nodes and %d tenants; the limit is %d each: specify the group instead", len(s.Nodes), len(s.Tenants),
+			MaxIncidentLinks)
 	}
 	return s.Severity.Validate()
 }
@@ -103,7 +106,8 @@ func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error
 	}
 	if !slices.Contains(incidentTransitions[i.State], e.State) {
 		last := i.History[len(i.History)-1]
-		return i, NewError(ErrConflict, "state", "incident %s is %s (since %s, by %s) and cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.Actor, e.State)
+		return i, NewError(ErrConflict, "state", "incident %s is %s (since %s, by %s) and cannot become %s", i.ID,
+			i.State, last.At.UTC().Format(time.RFC3339), last.Actor, e.State)
 	}
 	if e.State == IncidentResolved && e.Reason == "" {
 		return i, Invalid("reason", "a reason is required to resolve incident %s: describe the cause and the fix", i.ID)
@@ -143,14 +147,18 @@ func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 }
 
 // incidentRuleSeverities maps incident severities to rule severities.
-var incidentRuleSeverities = map[FindingSeverity]Severity{FindingCritical: "critical", FindingHigh: "error", FindingMedium: "warning", FindingLow: "notice"}
+var incidentRuleSeverities = map[FindingSeverity]Severity{
+	FindingCritical: "critical", FindingHigh: "error", FindingMedium: "warning", FindingLow: "notice",
+}
 
 // Notice returns the event that notifies the integrations of t about the latest change to i. The incident appears as
 // the matched rule. The event ID is deterministic, so receivers can deduplicate it.
 func (i Incident) Notice(t TenantID) Event {
 	return Event{
 		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, t, i.Revision)), Time: i.UpdatedAt, Tenant: t, Type: AttackIncident,
-		Rules: []MatchedRule{{ID: i.ID, Message: i.Title + " (" + string(i.State) + ")", Severity: string(incidentRuleSeverities[i.Severity])}},
+		Rules: []MatchedRule{
+			{ID: i.ID, Message: i.Title + " (" + string(i.State) + ")", Severity: string(incidentRuleSeverities[i.Severity])},
+		},
 	}
 }
 
@@ -166,7 +174,8 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	case r.State == NodeRolloutHalted && r.Cause != CauseOperator:
 		s.Severity, s.Title = FindingHigh, failed+" and is being rolled back"
 	case r.State == NodeRolloutPaused && r.Cause == CauseNodesLost:
-		s.Severity, s.Title = FindingMedium, r.To.String()+" is paused in group "+string(r.Group)+": nodes are out of service or are not downloading it"
+		s.Severity, s.Title = FindingMedium, r.To.String()+" is paused in group "+string(r.Group)+
+			": nodes are out of service or are not downloading it"
 	case r.State == NodeRolloutStuck:
 		s.Severity, s.Title = FindingCritical, failed+" and the rollback is stuck"
 	default:
@@ -177,5 +186,7 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 			s.Nodes = append(s.Nodes, t.Node)
 		}
 	}
-	return "in-" + DigestOf([]byte(string(r.ID) + "/" + string(r.State) + "/" + string(r.Cause) + "/" + strconv.FormatUint(r.Epoch, 10))).Hex()[:16], s, true
+	return "in-" +
+		DigestOf([]byte(string(r.ID) + "/" + string(r.State) + "/" + string(r.Cause) + "/" + strconv.FormatUint(r.Epoch,
+			10))).Hex()[:16], s, true
 }

@@ -12,12 +12,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-var incidentSpec = fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{"n1"}, Tenants: []fleet.TenantID{"shop"}}
+var incidentSpec = fleet.IncidentSpec{
+	Title: "the shop is slow", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{"n1"}, Tenants: []fleet.TenantID{"shop"},
+}
 
 // incident returns an incident that was opened and then moved through states.
 func incident(t *testing.T, states ...fleet.IncidentState) fleet.Incident {
 	t.Helper()
-	i := fleet.Incident{ID: "in-1", IncidentSpec: incidentSpec, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "reporter", State: fleet.IncidentOpen, Reason: "first"}}}
+	i := fleet.Incident{
+		ID: "in-1", IncidentSpec: incidentSpec, State: fleet.IncidentOpen,
+		History: []fleet.IncidentEvent{{Actor: "reporter", State: fleet.IncidentOpen, Reason: "first"}},
+	}
 	for _, s := range states {
 		next, err := i.Advance(fleet.IncidentEvent{Actor: "responder", State: s, Reason: "test"})
 		if err != nil {
@@ -42,7 +47,8 @@ func TestIncident_Advance(t *testing.T) {
 		i := incident(t, test.before...)
 		for _, to := range []fleet.IncidentState{open, acknowledged, mitigated, resolved} {
 			next, err := i.Advance(fleet.IncidentEvent{State: to, Reason: "test"})
-			if want := slices.Contains(test.allowed, to); want != (err == nil) || !want && !errors.Is(err, fleet.ErrConflict) {
+			if want := slices.Contains(test.allowed, to); want != (err == nil) ||
+				!want && !errors.Is(err, fleet.ErrConflict) {
 				t.Errorf("%s to %s: %v", i.State, to, err)
 			} else if want && (next.State != to || len(next.History) != len(i.History)+1) {
 				t.Errorf("%s to %s: %+v", i.State, to, next)
@@ -63,7 +69,8 @@ func TestIncident_Limits(t *testing.T) {
 		states = append(states, fleet.IncidentMitigated, fleet.IncidentAcknowledged)
 	}
 	i := incident(t, states...)
-	if h := i.History; len(h) != 1+fleet.MaxIncidentEvents || h[0].Reason != "first" || h[len(h)-1].State != fleet.IncidentAcknowledged {
+	if h := i.History; len(h) != 1+fleet.MaxIncidentEvents || h[0].Reason != "first" ||
+		h[len(h)-1].State != fleet.IncidentAcknowledged {
 		t.Errorf("%d events: %+v", len(h), h)
 	}
 	var many []fleet.TenantID
@@ -89,14 +96,19 @@ func TestIncident_Limits(t *testing.T) {
 func TestIncident_ForTenant(t *testing.T) {
 	i := incident(t)
 	i.Group, i.Rollout = "eu", "ro-1"
-	i, err := i.Advance(fleet.IncidentEvent{Actor: "responder", State: fleet.IncidentAcknowledged, Reason: "test"}, "mill", "shop")
+	i, err := i.Advance(fleet.IncidentEvent{Actor: "responder", State: fleet.IncidentAcknowledged, Reason: "test"},
+		"mill", "shop")
 	if err != nil || !slices.Equal(i.Tenants, []fleet.TenantID{"mill", "shop"}) {
 		t.Fatal(i.Tenants, err)
 	}
 	got, ok := i.ForTenant("shop")
 	want := fleet.Incident{
-		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: incidentSpec.Title, Severity: incidentSpec.Severity, Tenants: []fleet.TenantID{"shop"}}, State: fleet.IncidentAcknowledged,
-		History: []fleet.IncidentEvent{{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "test"}},
+		ID: "in-1", IncidentSpec: fleet.IncidentSpec{
+			Title: incidentSpec.Title, Severity: incidentSpec.Severity, Tenants: []fleet.TenantID{"shop"},
+		}, State: fleet.IncidentAcknowledged,
+		History: []fleet.IncidentEvent{
+			{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "test"},
+		},
 	}
 	if diff := cmp.Diff(want, got); !ok || diff != "" {
 		t.Error(ok, diff)
@@ -110,9 +122,15 @@ func TestIncident_ForTenant(t *testing.T) {
 }
 
 func TestNodeRollout_IncidentForPatchPlan(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged}}}
+	r := fleet.NodeRollout{
+		ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july"},
+		NodeUpdates: []fleet.NodeUpdate{
+			{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged},
+		},
+	}
 	r.State, r.Cause = fleet.NodeRolloutHalted, fleet.CauseCanaryFailed
-	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no further nodes are patched" || !slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
+	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no further nodes are patched" ||
+		!slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
 		t.Errorf("halted rollout: got %v, %+v", ok, s)
 	}
 	r.State = fleet.NodeRolloutFailed
@@ -122,7 +140,15 @@ func TestNodeRollout_IncidentForPatchPlan(t *testing.T) {
 }
 
 func TestNodeRollout_Incident(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateCommitted}, {Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"}, {Node: "n3", State: fleet.NodeUpdateStaged}}}
+	r := fleet.NodeRollout{
+		ID: "ro-1", Group: "eu",
+		To: fleet.ListedRelease{Version: "1.4.2"},
+		NodeUpdates: []fleet.NodeUpdate{
+			{Node: "n1", State: fleet.NodeUpdateCommitted},
+			{Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"},
+			{Node: "n3", State: fleet.NodeUpdateStaged},
+		},
+	}
 	seen := map[string]bool{}
 	for _, test := range []struct {
 		state    fleet.NodeRolloutState
@@ -148,7 +174,8 @@ func TestNodeRollout_Incident(t *testing.T) {
 		if !ok {
 			continue
 		}
-		if err := s.Validate(); err != nil || s.Severity != test.severity || s.Rollout != r.ID || s.Group != r.Group || !slices.Equal(s.Nodes, []fleet.NodeID{"n1", "n2"}) {
+		if err := s.Validate(); err != nil || s.Severity != test.severity || s.Rollout != r.ID || s.Group != r.Group ||
+			!slices.Equal(s.Nodes, []fleet.NodeID{"n1", "n2"}) {
 			t.Errorf("%s: %+v %v", test.state, s, err)
 		}
 		if again, _, _ := r.Incident(); seen[id] || again != id || fleet.ValidateID("incident", id) != nil {

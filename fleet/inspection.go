@@ -117,10 +117,12 @@ const (
 // Validate checks the invariants of s.
 func (s Sensitivity) Validate() error {
 	if s.ParanoiaLevel < 0 || s.ParanoiaLevel > MaxParanoiaLevel {
-		return Invalid("sensitivity.paranoia_level", "invalid paranoia level %d: use 1 to %d, or 0 for the node's default", s.ParanoiaLevel, MaxParanoiaLevel)
+		return Invalid("sensitivity.paranoia_level",
+			"invalid paranoia level %d: use 1 to %d, or 0 for the node's default", s.ParanoiaLevel, MaxParanoiaLevel)
 	}
 	if s.Threshold < 0 || s.Threshold > MaxThreshold {
-		return Invalid("sensitivity.threshold", "invalid threshold %d: use 1 to %d, or 0 for the default of %d", s.Threshold, MaxThreshold, DefaultThreshold)
+		return Invalid("sensitivity.threshold", "invalid threshold %d: use 1 to %d, or 0 for the default of %d",
+			s.Threshold, MaxThreshold, DefaultThreshold)
 	}
 	return nil
 }
@@ -171,7 +173,9 @@ func (u Uninspected) Advice(h Host) string {
 	case h.Spec.Mode == ModeMonitoring:
 		return "monitoring skips inspection under overload, so events may be missing; " + capacity
 	case h.Spec.FailPolicy.ActionFor(FailTimeout) == FailOpen:
-		return fmt.Sprintf("attacks may have reached the origin; to reject such requests, run 'fleetctl host set %s --fail timeout=close'", h.Name)
+		return fmt.Sprintf(
+			"attacks may have reached the origin; to reject such requests, run 'fleetctl host set %s --fail timeout=close'",
+			h.Name)
 	}
 	return "attacks may have reached the origin while a monitoring mode or timeout=open applied; " + capacity
 }
@@ -189,7 +193,8 @@ func (u Uninspected) Notice(h Host) Event {
 
 func (r Report) validateUninspected() error {
 	if n := len(r.Uninspected); n > MaxUninspected {
-		return NewError(ErrTooLarge, "uninspected", "%d hosts with uninspected requests are reported; the limit is %d", n, MaxUninspected)
+		return NewError(ErrTooLarge, "uninspected", "%d hosts with uninspected requests are reported; the limit is %d",
+			n, MaxUninspected)
 	}
 	return nil
 }

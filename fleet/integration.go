@@ -132,7 +132,8 @@ func (i Integration) Validate() error {
 		return NewError(ErrTooLarge, "ca", "%d bytes of certificates; the limit is %d", len(s.CA), maxCABytes)
 	}
 	if len(s.Types) > maxIntegrationTypes || len(s.Hosts) > maxIntegrationHosts {
-		return NewError(ErrTooLarge, "hosts", "%d types and %d hosts; the limits are %d and %d", len(s.Types), len(s.Hosts), maxIntegrationTypes, maxIntegrationHosts)
+		return NewError(ErrTooLarge, "hosts", "%d types and %d hosts; the limits are %d and %d", len(s.Types),
+			len(s.Hosts), maxIntegrationTypes, maxIntegrationHosts)
 	}
 	for _, t := range s.Types {
 		if !t.IsNotice() && !slices.Contains(AttackTypes, t) {
@@ -194,7 +195,9 @@ type SigningKey struct {
 
 // ActiveKeys returns the signing keys that have not expired at now.
 func (s IntegrationSecret) ActiveKeys(now time.Time) []SigningKey {
-	return slices.DeleteFunc(slices.Clone(s.Keys), func(k SigningKey) bool { return !k.Until.IsZero() && !now.Before(k.Until) })
+	return slices.DeleteFunc(slices.Clone(s.Keys), func(k SigningKey) bool {
+		return !k.Until.IsZero() && !now.Before(k.Until)
+	})
 }
 
 // IntegrationKind is the transport of an integration.
@@ -226,7 +229,8 @@ func (k IntegrationKind) DefaultFormat() EventFormat { return kindFormats[k][0] 
 // chatServices contains the URL schemes of the supported chat and paging services. The value reports whether the URL's
 // host is a server name. Otherwise, the host is a secret or a placeholder.
 var chatServices = map[string]bool{
-	"discord": false, "mattermost": true, "ntfy": true, "pagerduty": false, "pushover": false, "rocketchat": true, "slack": false,
+	"discord": false, "mattermost": true, "ntfy": true, "pagerduty": false, "pushover": false,
+	"rocketchat": true, "slack": false,
 }
 
 // ChatServices returns the sorted URL schemes of the supported chat and paging services.
@@ -271,7 +275,8 @@ func ParseIntegrationTarget(text string) (IntegrationTarget, error) {
 	case "syslog+tls", "syslog+tcp":
 		t.Kind, t.TLS = IntegrationSyslog, u.Scheme == "syslog+tls"
 		if u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
-			return t, Invalid("url", "a syslog address must have only a host and port, such as syslog+tls://siem.example.com:6514")
+			return t, Invalid("url",
+				"a syslog address must have only a host and port, such as syslog+tls://siem.example.com:6514")
 		}
 		if t.TLS {
 			return t.withServer(6514)
@@ -316,7 +321,9 @@ func (t IntegrationTarget) withServer(port uint16) (IntegrationTarget, error) {
 }
 
 // reservedHeaders are set by the sender. An entry that ends in '-' is a prefix.
-var reservedHeaders = []string{"host", "connection", "transfer-encoding", "upgrade", "te", "trailer", "expect", "user-agent", "keep-alive", "proxy-"}
+var reservedHeaders = []string{
+	"host", "connection", "transfer-encoding", "upgrade", "te", "trailer", "expect", "user-agent", "keep-alive", "proxy-",
+}
 
 // ValidateHeaders validates the custom headers of an integration. Errors never include header values.
 func ValidateHeaders(headers map[string]string) error {

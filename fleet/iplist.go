@@ -143,10 +143,13 @@ func ParseListPrefix(text string) (netip.Prefix, error) {
 		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 	}
 	if err != nil || !p.IsValid() {
-		return netip.Prefix{}, Invalid("target", "%.60q is not an address: use a target such as 203.0.113.7, 2001:db8::/32, country:DE, asn:64500 or datacenter", text)
+		return netip.Prefix{}, Invalid("target",
+			"%.60q is not an address: use a target such as 203.0.113.7, 2001:db8::/32, country:DE, asn:64500 or datacenter",
+			text)
 	}
 	if p.Bits() == 0 {
-		return netip.Prefix{}, Invalid("target", "%s matches every address: set the mode of the host instead (fleetctl mode set)", text)
+		return netip.Prefix{}, Invalid("target",
+			"%s matches every address: set the mode of the host instead (fleetctl mode set)", text)
 	}
 	return p.Masked(), nil
 }

@@ -82,14 +82,17 @@ func (k KillSwitch) Validate() error {
 	switch k.Type {
 	case KillRuleKind:
 		if k.Value == string(RuleSensitiveData) {
-			return Invalid("value", "masking rules cannot be disabled, because sensitive data would leave the nodes: delete the faulty rule instead")
+			return Invalid("value",
+				"masking rules cannot be disabled, because sensitive data would leave the nodes: delete the faulty rule instead")
 		}
 		if !slices.Contains(RuleKinds, RuleKind(k.Value)) {
 			return invalidValue(fmt.Sprintf("one of %v", RuleKinds))
 		}
 	case KillAttackType:
 		if slices.Contains([]AttackType{AttackVPatch, AttackRateLimit, AttackBlockedSource}, AttackType(k.Value)) {
-			return Invalid("value", "%s results from tenant configuration, not from detection: use the type rule_kind to disable virtual patches or rate limits", k.Value)
+			return Invalid("value",
+				"%s results from tenant configuration, not from detection: use the type rule_kind to disable virtual "+
+					"patches or rate limits", k.Value)
 		}
 		if !slices.Contains(AttackTypes, AttackType(k.Value)) {
 			return invalidValue(fmt.Sprintf("one of %v", AttackTypes))
@@ -134,12 +137,17 @@ type SwitchChange struct {
 
 // Release returns the release that represents the switches after c.
 func (c SwitchChange) Release() ListedRelease {
-	return ListedRelease{Kind: ReleaseKillSwitch, Version: strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.To}.Encode())}
+	return ListedRelease{
+		Kind: ReleaseKillSwitch, Version: strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.To}.Encode()),
+	}
 }
 
 // RollbackRelease returns the release that represents the switches before c.
 func (c SwitchChange) RollbackRelease() ListedRelease {
-	return ListedRelease{Kind: ReleaseKillSwitch, Version: "before-" + strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.From}.Encode())}
+	return ListedRelease{
+		Kind: ReleaseKillSwitch, Version: "before-" + strconv.Itoa(c.Number),
+		Digest: DigestOf(SwitchBundle{On: c.From}.Encode()),
+	}
 }
 
 // Steps describes each switch that c toggles, such as "engine on".

@@ -56,7 +56,9 @@ const (
 )
 
 // ManifestKinds lists the kinds in the order in which nodes apply them, so a host never appears before its certificate.
-var ManifestKinds = []ManifestKind{ManifestKillSwitch, ManifestManaged, ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}
+var ManifestKinds = []ManifestKind{
+	ManifestKillSwitch, ManifestManaged, ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig,
+}
 
 // TenantKinds lists the manifest kinds that refer to tenant bundles.
 var TenantKinds = []ManifestKind{ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}

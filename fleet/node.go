@@ -142,7 +142,8 @@ func (n Node) Validate() error {
 		return Invalid("addresses", "node %s has %d addresses: specify 1 to 16", n.ID, len(n.Spec.Addresses))
 	}
 	if n.Spec.Weight < 0 || n.Spec.Weight > MaxNodeWeight {
-		return Invalid("weight", "weight %d is out of range: use 1 to %d, or 0 for the default of %d", n.Spec.Weight, MaxNodeWeight, DefaultNodeWeight)
+		return Invalid("weight", "weight %d is out of range: use 1 to %d, or 0 for the default of %d", n.Spec.Weight,
+			MaxNodeWeight, DefaultNodeWeight)
 	}
 	if err := n.Spec.Labels.Validate(); err != nil {
 		return err
@@ -190,7 +191,8 @@ func (l NodeLabels) Validate() error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(l)) {
 		if !validID(name) || !validID(l[name]) {
-			return Invalid("labels", "invalid label %.64q=%.64q: use lowercase letters, digits and hyphens, such as tier=internal", name, l[name])
+			return Invalid("labels",
+				"invalid label %.64q=%.64q: use lowercase letters, digits and hyphens, such as tier=internal", name, l[name])
 		}
 	}
 	return nil
@@ -238,11 +240,13 @@ type NodeLock struct {
 func (n Node) CheckAccess() error {
 	switch {
 	case !n.Identity.RevokedAt.IsZero():
-		return NewError(ErrDenied, "node", "node %s was revoked at %s and its ID cannot be reused: enroll the machine as a new node with a "+
-			"token from `fleetctl node join-token`", n.ID, n.Identity.RevokedAt.UTC().Format(time.RFC3339))
+		return NewError(ErrDenied, "node",
+			"node %s was revoked at %s and its ID cannot be reused: enroll the machine as a new node with a "+
+				"token from `fleetctl node join-token`", n.ID, n.Identity.RevokedAt.UTC().Format(time.RFC3339))
 	case n.Lock != nil:
-		return NewError(ErrDenied, "node", "node %s is locked since %s: %s; it keeps serving its last configuration. Stop the other machine and "+
-			"run `fleetctl node unlock %[1]s`, or run `fleetctl node revoke %[1]s` and enroll again",
+		return NewError(ErrDenied, "node",
+			"node %s is locked since %s: %s; it keeps serving its last configuration. Stop the other machine and "+
+				"run `fleetctl node unlock %[1]s`, or run `fleetctl node revoke %[1]s` and enroll again",
 			n.ID, n.Lock.At.UTC().Format(time.RFC3339), n.Lock.Reason)
 	}
 	return nil
@@ -265,5 +269,6 @@ type RenewRequest struct {
 
 // Statement returns the message to sign. It binds the cluster, node, time and CSR.
 func (r RenewRequest) Statement(c ClusterID) []byte {
-	return fmt.Appendf(nil, "edgefleet node renewal\n%s\n%s\n%s\n%x\n", c, r.Node, r.Sent.UTC().Format(time.RFC3339Nano), sha256.Sum256([]byte(r.CSR)))
+	return fmt.Appendf(nil, "edgefleet node renewal\n%s\n%s\n%s\n%x\n", c, r.Node,
+		r.Sent.UTC().Format(time.RFC3339Nano), sha256.Sum256([]byte(r.CSR)))
 }

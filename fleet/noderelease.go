@@ -58,7 +58,9 @@ func (r NodeRelease) Validate() error {
 		return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", r.Version)
 	}
 	if len(r.UpgradesFrom) > MaxUpgradesFrom || len(r.Binaries) > MaxPlatforms || len(r.Attachments) > MaxAttachments {
-		return NewError(ErrTooLarge, "release", "%d upgrade sources, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.UpgradesFrom), len(r.Binaries), len(r.Attachments), MaxUpgradesFrom, MaxPlatforms, MaxAttachments)
+		return NewError(ErrTooLarge, "release",
+			"%d upgrade sources, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.UpgradesFrom),
+			len(r.Binaries), len(r.Attachments), MaxUpgradesFrom, MaxPlatforms, MaxAttachments)
 	}
 	for _, e := range r.UpgradesFrom {
 		if first, all := strings.CutSuffix(e, ".*"); !validVersion(e) && (!all || !validVersion(first+".0")) {
@@ -257,12 +259,17 @@ const (
 )
 
 // SupervisorStates lists the states.
-var SupervisorStates = []SupervisorState{SupervisorStaging, SupervisorStaged, SupervisorSwitching, SupervisorProbation, SupervisorCommitted, SupervisorReverted, SupervisorRejected, SupervisorFailed}
+var SupervisorStates = []SupervisorState{
+	SupervisorStaging, SupervisorStaged, SupervisorSwitching, SupervisorProbation, SupervisorCommitted,
+	SupervisorReverted, SupervisorRejected, SupervisorFailed,
+}
 
 // Validate checks the fields of r that are stored in the replicated state.
 func (r SupervisorReport) Validate() error {
-	if len(r.Version) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText || len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
-		return NewError(ErrTooLarge, "supervisor", "the supervisor report has a field over %d bytes or a reason over %d bytes", maxReportText, maxReason)
+	if len(r.Version) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText ||
+		len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
+		return NewError(ErrTooLarge, "supervisor",
+			"the supervisor report has a field over %d bytes or a reason over %d bytes", maxReportText, maxReason)
 	}
 	if r.State != "" && !slices.Contains(SupervisorStates, r.State) {
 		return Invalid("state", "invalid supervisor state %q: use one of %v", string(r.State), SupervisorStates)
@@ -313,8 +320,11 @@ func (v HealthMetrics) Sub(w HealthMetrics) HealthMetrics {
 
 func (v HealthMetrics) combine(w HealthMetrics, f func(a, b uint64) uint64, cpu float64) HealthMetrics {
 	sum := HealthMetrics{
-		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), InternalErrors: f(v.InternalErrors, w.InternalErrors), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
-		Panics: f(v.Panics, w.Panics), Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
+		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors),
+		InternalErrors: f(v.InternalErrors, w.InternalErrors), Faults: f(v.Faults, w.Faults),
+		Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
+		Panics: f(v.Panics, w.Panics), Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory,
+		Goroutines: v.Goroutines,
 	}
 	if n := max(len(v.Latency), len(w.Latency)); n > 0 {
 		sum.Latency = make([]uint64, n)
@@ -329,6 +339,7 @@ func (v HealthMetrics) combine(w HealthMetrics, f func(a, b uint64) uint64, cpu 
 // LatencyBounds lists the upper bounds of the buckets of HealthMetrics.Latency.
 var LatencyBounds = []time.Duration{
 	100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
-	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond, 50 * time.Millisecond,
+	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond,
+	50 * time.Millisecond,
 	100 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 5 * time.Second,
 }

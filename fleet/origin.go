@@ -43,7 +43,9 @@ func (o Origin) Parse() (Endpoint, error) {
 		return Endpoint{}, Invalid("origin", "%q is not a URL such as https://203.0.113.10:8443", o.URL)
 	}
 	// Strip the trailing dot so that equivalent names compare equal.
-	e := Endpoint{Scheme: u.Scheme, Host: strings.TrimSuffix(strings.ToLower(u.Hostname()), "."), ServerName: o.ServerName, CA: o.CA}
+	e := Endpoint{
+		Scheme: u.Scheme, Host: strings.TrimSuffix(strings.ToLower(u.Hostname()), "."), ServerName: o.ServerName, CA: o.CA,
+	}
 	switch u.Scheme {
 	case "http", "h2c":
 		e.Port = 80
@@ -97,7 +99,8 @@ var nonPublic = []netip.Prefix{
 	netip.MustParsePrefix("224.0.0.0/4"), netip.MustParsePrefix("240.0.0.0/4"),
 	netip.MustParsePrefix("::/128"), netip.MustParsePrefix("::1/128"), netip.MustParsePrefix("64:ff9b:1::/48"),
 	netip.MustParsePrefix("100::/64"), netip.MustParsePrefix("2001::/23"),
-	netip.MustParsePrefix("fc00::/7"), netip.MustParsePrefix("fe80::/10"), netip.MustParsePrefix("fec0::/10"), netip.MustParsePrefix("ff00::/8"),
+	netip.MustParsePrefix("fc00::/7"), netip.MustParsePrefix("fe80::/10"), netip.MustParsePrefix("fec0::/10"),
+	netip.MustParsePrefix("ff00::/8"),
 	// Everything else outside 2000::/3 is not global unicast.
 	netip.MustParsePrefix("::/3"), netip.MustParsePrefix("4000::/2"), netip.MustParsePrefix("8000::/1"),
 }
@@ -244,11 +247,13 @@ func (o Origin) HasTLS() bool {
 // Validate checks the size limits of c and that its origin is a TLS origin of h.
 func (c OriginCert) Validate(h Host) error {
 	if len(c.Chain) > MaxOriginChainBytes {
-		return NewError(ErrTooLarge, "certificate", "the chain has %d bytes; the limit is %d", len(c.Chain), MaxOriginChainBytes)
+		return NewError(ErrTooLarge, "certificate", "the chain has %d bytes; the limit is %d", len(c.Chain),
+			MaxOriginChainBytes)
 	}
 	for _, text := range []string{c.SPKI, c.Serial, c.Subject, c.Issuer} {
 		if len(text) > maxReason {
-			return NewError(ErrTooLarge, "certificate", "a certificate name has %d bytes; the limit is %d", len(text), maxReason)
+			return NewError(ErrTooLarge, "certificate", "a certificate name has %d bytes; the limit is %d",
+				len(text), maxReason)
 		}
 	}
 	for _, o := range h.Spec.Origins {
@@ -260,7 +265,8 @@ func (c OriginCert) Validate(h Host) error {
 		}
 		return nil
 	}
-	return NewError(ErrNotFound, "origin", "host %s has no origin %.200s: see 'fleetctl origin list %s'", h.Name, c.Origin, h.Name)
+	return NewError(ErrNotFound, "origin", "host %s has no origin %.200s: see 'fleetctl origin list %s'", h.Name,
+		c.Origin, h.Name)
 }
 
 // ServersOf returns the URL of o or, for a Consul service, the URLs of its TLS instances.
@@ -305,7 +311,8 @@ func (r Report) validateEjectedOrigins() error {
 	}
 	for _, o := range r.EjectedOrigins {
 		if len(o.Host) > 253 || len(o.Server) > 300 || len(o.Reason) > maxOriginReason {
-			return NewError(ErrTooLarge, "ejected_origins", "an ejected origin entry of %d bytes is too large", len(o.Host)+len(o.Server)+len(o.Reason))
+			return NewError(ErrTooLarge, "ejected_origins", "an ejected origin entry of %d bytes is too large",
+				len(o.Host)+len(o.Server)+len(o.Reason))
 		}
 	}
 	return nil

@@ -44,7 +44,9 @@ func TestCheckOriginAddr_RejectsNonPublicIPv4(t *testing.T) {
 }
 
 func TestCheckOriginAddr_AllowsPublic(t *testing.T) {
-	for _, addr := range []string{"203.0.113.10", "8.8.8.8", "1.1.1.1", "100.63.255.255", "172.32.0.1", "192.0.1.1", "223.255.255.255"} {
+	for _, addr := range []string{
+		"203.0.113.10", "8.8.8.8", "1.1.1.1", "100.63.255.255", "172.32.0.1", "192.0.1.1", "223.255.255.255",
+	} {
 		b := netip.MustParseAddr(addr).As4()
 		for form, encode := range forms {
 			if err := fleet.CheckOriginAddr(encode(b), nil, nil); err != nil {
@@ -117,7 +119,8 @@ func TestCheckOriginAddr_RejectsEdgeAddresses(t *testing.T) {
 	edgeAddrs := []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("2001:db8::7")}
 	open := []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}
 	for form, encode := range forms {
-		if err := fleet.CheckOriginAddr(encode([4]byte{198, 51, 100, 7}), open, edgeAddrs); err == nil || !strings.Contains(err.Error(), "edge itself") {
+		if err := fleet.CheckOriginAddr(encode([4]byte{198, 51, 100, 7}), open, edgeAddrs); err == nil ||
+			!strings.Contains(err.Error(), "edge itself") {
 			t.Errorf("%s: %v", form, err)
 		}
 	}
@@ -145,9 +148,12 @@ func TestOrigin_Parse(t *testing.T) {
 	}
 	for _, in := range []string{
 		"", "203.0.113.10", "ftp://203.0.113.10", "https://", "https://user:pw@a.example.net", "https://a.example.net/path",
-		"https://a.example.net?q", "https://a.example.net?q=1", "https://a.example.net#f", "https://a.example.net:0", "https://a.example.net:65536",
-		"https://a.example.net:-1", "https://localhost", "https://a_b.example.net", "https://exa mple.net", "https://0x7f.1", "https://127.1",
-		"https://2130706433", "https://[fe80::1%25eth0]", "https://a..example.net", "//a.example.net", "https://a.example.net\x00",
+		"https://a.example.net?q", "https://a.example.net?q=1", "https://a.example.net#f", "https://a.example.net:0",
+		"https://a.example.net:65536",
+		"https://a.example.net:-1", "https://localhost", "https://a_b.example.net", "https://exa mple.net",
+		"https://0x7f.1", "https://127.1",
+		"https://2130706433", "https://[fe80::1%25eth0]", "https://a..example.net", "//a.example.net",
+		"https://a.example.net\x00",
 	} {
 		if e, err := (fleet.Origin{URL: in}).Parse(); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%q: got %+v, %v", in, e, err)
@@ -172,17 +178,22 @@ func FuzzOriginParse(f *testing.F) {
 }
 
 func host() fleet.Host {
-	return fleet.Host{Name: "api.example.com", Tenant: "acme", Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}}}}
+	return fleet.Host{
+		Name: "api.example.com", Tenant: "acme",
+		Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}}},
+	}
 }
 
 func TestHost_CheckOrigins(t *testing.T) {
 	for _, o := range []string{
-		"https://x1.edge.example.net", "https://x1.edge.example.net.", "https://EDGE.example.net", "https://api.example.com", "https://api.example.com.",
+		"https://x1.edge.example.net", "https://x1.edge.example.net.", "https://EDGE.example.net",
+		"https://api.example.com", "https://api.example.com.",
 		"https://198.51.100.7", "http://10.0.0.1", "not a url",
 	} {
 		h := host()
 		h.Spec.Origins = append(h.Spec.Origins, fleet.Origin{URL: o})
-		if err := h.CheckOrigins("edge.example.net", nil, []netip.Addr{netip.MustParseAddr("198.51.100.7")}); !errors.Is(err, fleet.ErrInvalid) {
+		if err := h.CheckOrigins("edge.example.net", nil,
+			[]netip.Addr{netip.MustParseAddr("198.51.100.7")}); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: got %v, want ErrInvalid", o, err)
 		}
 	}

@@ -52,14 +52,16 @@ func (p PatchPlan) Validate() error {
 		return Invalid("description", "use 1 to %d bytes to describe the purpose of plan %s", MaxCommentLength, p.Name)
 	}
 	if p.OS == "" || len(p.OS) > maxReportText {
-		return Invalid("os", "plan %s needs an operating system release such as 'debian 12': see 'fleetctl node show'", p.Name)
+		return Invalid("os", "plan %s needs an operating system release such as 'debian 12': see 'fleetctl node show'",
+			p.Name)
 	}
 	if len(p.Packages) == 0 || len(p.Packages) > MaxPackages {
 		return Invalid("packages", "plan %s has %d packages: specify 1 to %d", p.Name, len(p.Packages), MaxPackages)
 	}
 	for i, k := range p.Packages {
 		if !packageName.MatchString(k.Name) || !packageVersion.MatchString(k.Version) {
-			return Invalid("packages", "invalid package %.100q with version %.100q: specify a name and an exact version", k.Name, k.Version)
+			return Invalid("packages",
+				"invalid package %.100q with version %.100q: specify a name and an exact version", k.Name, k.Version)
 		}
 		if slices.ContainsFunc(p.Packages[:i], func(o PackageVersion) bool { return o.Name == k.Name }) {
 			return Invalid("packages", "%s is listed twice", k.Name)
@@ -90,7 +92,9 @@ const (
 )
 
 // PatchStates lists the states.
-var PatchStates = []PatchState{PatchFetching, PatchDraining, PatchInstalling, PatchRebooting, PatchStarting, PatchDone, PatchFailed}
+var PatchStates = []PatchState{
+	PatchFetching, PatchDraining, PatchInstalling, PatchRebooting, PatchStarting, PatchDone, PatchFailed,
+}
 
 // PatchReport is the status of a node's most recent patch plan.
 type PatchReport struct {
@@ -175,7 +179,9 @@ const MaxPlans = 50
 // Validate checks the fields of s that are stored in the replicated state.
 func (s NodeSystem) Validate() error {
 	if len(s.OS) > maxReportText || len(s.Kernel) > maxReportText {
-		return NewError(ErrTooLarge, "system", "the operating system name has %d bytes and the kernel name %d; the limit is %d", len(s.OS), len(s.Kernel), maxReportText)
+		return NewError(ErrTooLarge, "system",
+			"the operating system name has %d bytes and the kernel name %d; the limit is %d", len(s.OS),
+			len(s.Kernel), maxReportText)
 	}
 	for _, w := range []PendingUpdates{s.Security, s.Other} {
 		if w.Count < 0 || w.Count > maxPendingUpdates {
@@ -226,7 +232,8 @@ func (g Group) PatchStatus(n Node, plans []PatchPlan, now time.Time) *PatchStatu
 	}
 	for _, k := range plans {
 		if late := !k.Due.IsZero() && !now.Before(k.Due); late && k.OS == s.OS && !slices.Contains(s.Plans, k.Name) {
-			p.Overdue = append(p.Overdue, fmt.Sprintf("patch plan %s was due by %s", k.Name, k.Due.UTC().Format(time.DateOnly)))
+			p.Overdue = append(p.Overdue,
+				fmt.Sprintf("patch plan %s was due by %s", k.Name, k.Due.UTC().Format(time.DateOnly)))
 			todo = append(todo, "apply patch plan "+k.Name)
 		}
 	}
@@ -251,7 +258,8 @@ func (s NodeSystem) overdue(now time.Time) (out []string) {
 		}
 	}
 	if s.Security.Count > 0 {
-		add("the oldest of %d security updates was due", s.Security.Since, deadlineDays[securityUpdateSeverity], s.Security.Count)
+		add("the oldest of %d security updates was due", s.Security.Since, deadlineDays[securityUpdateSeverity],
+			s.Security.Count)
 	}
 	if s.Other.Count > 0 {
 		add("the oldest of %d other updates was due", s.Other.Since, deadlineDays[otherUpdateSeverity], s.Other.Count)

@@ -10,7 +10,10 @@ import (
 
 func TestPatchPlan_Validate(t *testing.T) {
 	good := func() fleet.PatchPlan {
-		return fleet.PatchPlan{Name: "2027-07-openssl", Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{"libssl3:i386", "1:3.0.17-1~deb12u2+b1"}, {"g++", "4"}}}
+		return fleet.PatchPlan{
+			Name: "2027-07-openssl", Description: "CVE-2027-1234", OS: "debian 12",
+			Packages: []fleet.PackageVersion{{"libssl3:i386", "1:3.0.17-1~deb12u2+b1"}, {"g++", "4"}},
+		}
 	}
 	if err := good().Validate(); err != nil {
 		t.Fatal(err)
@@ -39,27 +42,68 @@ func TestGroup_PatchStatus(t *testing.T) {
 	pending := func(count, days int) fleet.PendingUpdates {
 		return fleet.PendingUpdates{Count: count, Since: now.AddDate(0, 0, -days)}
 	}
-	plans := []fleet.PatchPlan{{Name: "june", OS: "debian 12"}, {Name: "july", OS: "debian 12", Due: now}, {Name: "august", OS: "debian 12", Due: now.AddDate(0, 0, 1)}}
+	plans := []fleet.PatchPlan{
+		{Name: "june", OS: "debian 12"},
+		{Name: "july", OS: "debian 12", Due: now},
+		{Name: "august", OS: "debian 12", Due: now.AddDate(0, 0, 1)},
+	}
 	for name, test := range map[string]struct {
 		form    fleet.Form
 		system  fleet.NodeSystem
 		overdue string
 		action  string
 	}{
-		"patched":                      {fleet.SecurityEdge, fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -6)}, "", ""},
-		"updates within the deadline":  {fleet.SecurityEdge, fleet.NodeSystem{Security: pending(2, 29), Other: pending(9, 179)}, "", "the vendor must update the packages"},
-		"overdue security updates":     {fleet.SecurityEdge, fleet.NodeSystem{Security: pending(2, 30)}, "the oldest of 2 security updates was due by 2027-07-01", "the vendor must update the packages"},
-		"overdue other updates":        {fleet.Hybrid, fleet.NodeSystem{Other: pending(9, 180)}, "9 other updates", "the client, who runs this node, must update the packages"},
-		"overdue reboot":               {fleet.OnPremise, fleet.NodeSystem{Other: pending(1, 1), RebootSince: now.AddDate(0, 0, -30)}, "a reboot was due by 2027-07-01", "the client, who runs this node, must update the packages, and reboot the node"},
-		"stale package lists":          {fleet.SecurityEdge, fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -7)}, "a package list refresh was due by 2027-07-01", "the vendor must refresh the package lists"},
-		"missing patch plan":           {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 12", Plans: []string{"june"}}, "patch plan july was due by 2027-07-01", "the vendor must apply patch plan july"},
-		"applied patch plan":           {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 12", Plans: []string{"july", "june"}}, "", ""},
-		"patch plan for another OS":    {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 11", Plans: []string{"june"}}, "", ""},
-		"date without pending updates": {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 13", Security: pending(0, 300)}, "", ""},
+		"patched": {
+			fleet.SecurityEdge, fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -6)}, "", "",
+		},
+		"updates within the deadline": {
+			fleet.SecurityEdge,
+			fleet.NodeSystem{Security: pending(2, 29), Other: pending(9, 179)},
+			"",
+			"the vendor must update the packages",
+		},
+		"overdue security updates": {
+			fleet.SecurityEdge,
+			fleet.NodeSystem{Security: pending(2, 30)},
+			"the oldest of 2 security updates was due by 2027-07-01", "the vendor must update the packages",
+		},
+		"overdue other updates": {
+			fleet.Hybrid,
+			fleet.NodeSystem{Other: pending(9, 180)},
+			"9 other updates",
+			"the client, who runs this node, must update the packages",
+		},
+		"overdue reboot": {
+			fleet.OnPremise,
+			fleet.NodeSystem{Other: pending(1, 1), RebootSince: now.AddDate(0, 0, -30)},
+			"a reboot was due by 2027-07-01", "the client, who runs this node, must update the packages, and reboot the node",
+		},
+		"stale package lists": {
+			fleet.SecurityEdge,
+			fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -7)},
+			"a package list refresh was due by 2027-07-01", "the vendor must refresh the package lists",
+		},
+		"missing patch plan": {
+			fleet.SecurityEdge,
+			fleet.NodeSystem{OS: "debian 12", Plans: []string{"june"}},
+			"patch plan july was due by 2027-07-01", "the vendor must apply patch plan july",
+		},
+		"applied patch plan": {
+			fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 12", Plans: []string{"july", "june"}}, "", "",
+		},
+		"patch plan for another OS": {
+			fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 11", Plans: []string{"june"}}, "", "",
+		},
+		"date without pending updates": {
+			fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 13", Security: pending(0, 300)}, "", "",
+		},
 	} {
 		g := fleet.Group{Spec: fleet.GroupSpec{Form: test.form}}
-		p := g.PatchStatus(fleet.Node{Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{System: test.system}}}, plans, now)
-		if p == nil || p.RequiredAction != test.action || (len(p.Overdue) == 0) != (test.overdue == "") || !strings.Contains(strings.Join(p.Overdue, "; "), test.overdue) {
+		p := g.PatchStatus(fleet.Node{
+			Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{System: test.system}},
+		}, plans, now)
+		if p == nil || p.RequiredAction != test.action || (len(p.Overdue) == 0) != (test.overdue == "") ||
+			!strings.Contains(strings.Join(p.Overdue, "; "), test.overdue) {
 			t.Errorf("%s: unexpected status %+v", name, p)
 		}
 	}
@@ -71,7 +115,12 @@ func TestGroup_PatchStatus(t *testing.T) {
 }
 
 func TestNodeSystem_Validate(t *testing.T) {
-	for _, s := range []fleet.NodeSystem{{OS: strings.Repeat("x", 200)}, {Kernel: strings.Repeat("x", 200)}, {Security: fleet.PendingUpdates{Count: -1}}, {Other: fleet.PendingUpdates{Count: 1 << 30}}} {
+	for _, s := range []fleet.NodeSystem{
+		{OS: strings.Repeat("x", 200)},
+		{Kernel: strings.Repeat("x", 200)},
+		{Security: fleet.PendingUpdates{Count: -1}},
+		{Other: fleet.PendingUpdates{Count: 1 << 30}},
+	} {
 		if err := (fleet.SupervisorReport{System: s}).Validate(); err == nil {
 			t.Errorf("accepted invalid system %+v", s)
 		}

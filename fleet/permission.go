@@ -59,7 +59,8 @@ const (
 // Permissions returns the sorted list of permissions that roles can grant.
 func Permissions() []Permission {
 	return []Permission{
-		PermApprovalsDecide, PermAuditRead, PermClusterOperate, PermClusterRead, PermEventsRead, PermHostsRead, PermHostsWrite,
+		PermApprovalsDecide, PermAuditRead, PermClusterOperate, PermClusterRead, PermEventsRead,
+		PermHostsRead, PermHostsWrite,
 		PermNodesEnroll, PermNodesRead, PermNodesWrite, PermRulesRead, PermRulesWrite, PermTenantsRead, PermTenantsWrite,
 		PermTokensRead, PermTokensWrite, PermUsersRead, PermUsersWrite,
 	}
@@ -71,7 +72,8 @@ var vendorOnly = []Permission{PermClusterOperate, PermClusterRead, PermNodesEnro
 // Validate returns an error unless roles can grant p.
 func (p Permission) Validate() error {
 	if !slices.Contains(Permissions(), p) {
-		return Invalid("permissions", "invalid permission %q: use one listed by 'fleetctl role list', such as hosts:write", string(p))
+		return Invalid("permissions",
+			"invalid permission %q: use one listed by 'fleetctl role list', such as hosts:write", string(p))
 	}
 	return nil
 }
@@ -146,7 +148,8 @@ func BuiltinRoles() []RoleName {
 // BuiltinPermissions returns the permissions of a built-in role in the vendor scope. It returns false for other roles.
 func BuiltinPermissions(r RoleName) (PermissionSet, bool) {
 	reads := []Permission{
-		PermClusterRead, PermNodesRead, PermTenantsRead, PermHostsRead, PermRulesRead, PermEventsRead, PermAuditRead, PermUsersRead, PermTokensRead,
+		PermClusterRead, PermNodesRead, PermTenantsRead, PermHostsRead, PermRulesRead, PermEventsRead, PermAuditRead,
+		PermUsersRead, PermTokensRead,
 	}
 	switch r {
 	case RoleAdministrator:
@@ -158,7 +161,8 @@ func BuiltinPermissions(r RoleName) (PermissionSet, bool) {
 	case RoleAPIDeveloper:
 		return NewPermissionSet(PermTenantsRead, PermHostsRead, PermRulesRead), true
 	case RoleDeploy:
-		return NewPermissionSet(PermClusterRead, PermNodesRead, PermNodesWrite, PermNodesEnroll, PermTenantsRead, PermHostsRead, PermRulesRead), true
+		return NewPermissionSet(PermClusterRead, PermNodesRead, PermNodesWrite, PermNodesEnroll, PermTenantsRead,
+			PermHostsRead, PermRulesRead), true
 	}
 	return nil, false
 }

@@ -37,7 +37,8 @@ var roleTable = map[fleet.Permission]string{
 
 func TestBuiltinPermissions(t *testing.T) {
 	letter := map[fleet.RoleName]string{
-		fleet.RoleAdministrator: "A", fleet.RoleAnalyst: "N", fleet.RoleReadOnly: "R", fleet.RoleAPIDeveloper: "P", fleet.RoleDeploy: "D",
+		fleet.RoleAdministrator: "A", fleet.RoleAnalyst: "N", fleet.RoleReadOnly: "R", fleet.RoleAPIDeveloper: "P",
+		fleet.RoleDeploy: "D",
 	}
 	if len(letter) != len(fleet.BuiltinRoles()) || len(roleTable) != len(fleet.Permissions()) {
 		t.Error("a role or a permission is not in the table")
@@ -81,7 +82,9 @@ func TestPermissions(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for _, p := range []fleet.Permission{"", "*", "hosts:*", "Hosts:read", fleet.PermSelf, fleet.PermNode, fleet.PermMember, fleet.PermPublic} {
+	for _, p := range []fleet.Permission{
+		"", "*", "hosts:*", "Hosts:read", fleet.PermSelf, fleet.PermNode, fleet.PermMember, fleet.PermPublic,
+	} {
 		if err := p.Validate(); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%q: got %v, want ErrInvalid", p, err)
 		}

@@ -31,7 +31,9 @@ func (k ReleaseKind) ManifestKind() ManifestKind {
 	return releaseManifestKinds[k]
 }
 
-var releaseManifestKinds = map[ReleaseKind]ManifestKind{ReleaseRuleset: ManifestManaged, ReleaseKillSwitch: ManifestKillSwitch}
+var releaseManifestKinds = map[ReleaseKind]ManifestKind{
+	ReleaseRuleset: ManifestManaged, ReleaseKillSwitch: ManifestKillSwitch,
+}
 
 // RulesRelease identifies a release of the managed rules. It is the TUF target rules/<version>.json.
 type RulesRelease struct {
@@ -46,7 +48,9 @@ func CompareVersions(a, b string) int {
 		n, _ := strconv.ParseUint(s, 10, 64) // cannot fail for a valid version
 		return n
 	}
-	return slices.CompareFunc(strings.Split(a, "."), strings.Split(b, "."), func(x, y string) int { return cmp.Compare(number(x), number(y)) })
+	return slices.CompareFunc(strings.Split(a, "."), strings.Split(b, "."), func(x, y string) int {
+		return cmp.Compare(number(x), number(y))
+	})
 }
 
 // Validate checks the invariants of r.

@@ -28,7 +28,8 @@ func TestRulesRelease_Validate(t *testing.T) {
 			r := good()
 			tc.change(&r)
 			err := r.Validate()
-			if tc.wantErr == "" && err != nil || tc.wantErr != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.wantErr)) {
+			if tc.wantErr == "" && err != nil ||
+				tc.wantErr != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.wantErr)) {
 				t.Errorf("got %v, want %q", err, tc.wantErr)
 			}
 		})

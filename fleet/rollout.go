@@ -56,7 +56,8 @@ func (r ListedRelease) Validate() error {
 	switch {
 	case r.Kind == ReleaseKillSwitch:
 	case r.Kind != "" && r.Kind != ReleaseOSPatch && r.Kind != ReleaseRuleset:
-		return Invalid("kind", "invalid release kind %.64q: use %s or %s, or leave it empty for binaries", string(r.Kind), ReleaseRuleset, ReleaseOSPatch)
+		return Invalid("kind", "invalid release kind %.64q: use %s or %s, or leave it empty for binaries",
+			string(r.Kind), ReleaseRuleset, ReleaseOSPatch)
 	case r.Kind == ReleaseRuleset && r.Version == BuiltIn:
 	case r.Kind == ReleaseOSPatch:
 		if err := ValidateID("plan", r.Version); err != nil {
@@ -146,10 +147,15 @@ var nodeRolloutTransitions = map[NodeRolloutState][]NodeRolloutState{
 	NodeRolloutDraft:      {NodeRolloutValidating, NodeRolloutCanceled, NodeRolloutSuperseded},
 	NodeRolloutValidating: {NodeRolloutReady, NodeRolloutRejected, NodeRolloutCanceled, NodeRolloutSuperseded},
 	NodeRolloutReady:      {NodeRolloutActive, NodeRolloutRejected, NodeRolloutCanceled, NodeRolloutSuperseded},
-	NodeRolloutActive:     {NodeRolloutPaused, NodeRolloutFrozen, NodeRolloutHalted, NodeRolloutSucceeded, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutActive: {
+		NodeRolloutPaused, NodeRolloutFrozen, NodeRolloutHalted, NodeRolloutSucceeded, NodeRolloutCanceled,
+		NodeRolloutSuperseded,
+	},
 	// A release can also fail while the rollout is on hold.
-	NodeRolloutPaused:      {NodeRolloutActive, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded},
-	NodeRolloutFrozen:      {NodeRolloutActive, NodeRolloutPaused, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutPaused: {NodeRolloutActive, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded},
+	NodeRolloutFrozen: {
+		NodeRolloutActive, NodeRolloutPaused, NodeRolloutHalted, NodeRolloutCanceled, NodeRolloutSuperseded,
+	},
 	NodeRolloutHalted:      {NodeRolloutRollingBack, NodeRolloutFailed},
 	NodeRolloutRollingBack: {NodeRolloutRolledBack, NodeRolloutStuck},
 	NodeRolloutStuck:       {NodeRolloutRollingBack, NodeRolloutCanceled, NodeRolloutSuperseded},
@@ -173,7 +179,10 @@ func (s NodeRolloutState) IsPending() bool {
 // IsTerminal reports whether a rollout stays in state s until an operator intervenes.
 func (s NodeRolloutState) IsTerminal() bool { return slices.Contains(nodeRolloutTerminalStates, s) }
 
-var nodeRolloutTerminalStates = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCanceled, NodeRolloutSuperseded}
+var nodeRolloutTerminalStates = []NodeRolloutState{
+	NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed,
+	NodeRolloutCanceled, NodeRolloutSuperseded,
+}
 
 // RolloutCause is the machine-readable reason for a rollout's state.
 type RolloutCause string
@@ -249,14 +258,21 @@ const (
 
 // nodeUpdateTransitions maps each state to its allowed successors. States can be skipped because reports can be lost.
 var nodeUpdateTransitions = map[NodeUpdateState][]NodeUpdateState{
-	NodeUpdateWaiting:   {NodeUpdateAssigned},
-	NodeUpdateAssigned:  {NodeUpdateStaged, NodeUpdateNacked, NodeUpdateWaiting},
-	NodeUpdateStaged:    {NodeUpdateLeased, NodeUpdateNacked, NodeUpdateWaiting},
-	NodeUpdateLeased:    {NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost, NodeUpdateWaiting},
-	NodeUpdateSwitching: {NodeUpdateLeased, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost},
+	NodeUpdateWaiting:  {NodeUpdateAssigned},
+	NodeUpdateAssigned: {NodeUpdateStaged, NodeUpdateNacked, NodeUpdateWaiting},
+	NodeUpdateStaged:   {NodeUpdateLeased, NodeUpdateNacked, NodeUpdateWaiting},
+	NodeUpdateLeased: {
+		NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed,
+		NodeUpdateLost, NodeUpdateWaiting,
+	},
+	NodeUpdateSwitching: {
+		NodeUpdateLeased, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost,
+	},
 	NodeUpdateProbation: {NodeUpdateLeased, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost},
 	NodeUpdateCommitted: {NodeUpdateLeased, NodeUpdateReverted},
-	NodeUpdateLost:      {NodeUpdateLeased, NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed},
+	NodeUpdateLost: {
+		NodeUpdateLeased, NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed,
+	},
 	// A node whose rollback failed still runs the release, so it returns to committed for a retry.
 	NodeUpdateReverted: {NodeUpdateAssigned, NodeUpdateCommitted},
 	NodeUpdateNacked:   {NodeUpdateAssigned},
@@ -275,7 +291,8 @@ func (s NodeUpdateState) CanTransitionTo(next NodeUpdateState) bool {
 
 // HoldsSlot reports whether the node holds an update slot and so may be out of service.
 func (t NodeUpdate) HoldsSlot() bool {
-	return t.State == NodeUpdateLeased || t.State == NodeUpdateSwitching || t.State == NodeUpdateProbation || t.State == NodeUpdateLost
+	return t.State == NodeUpdateLeased || t.State == NodeUpdateSwitching || t.State == NodeUpdateProbation ||
+		t.State == NodeUpdateLost
 }
 
 // IsInProgress reports whether the rollout is waiting for a report from the node.
@@ -292,7 +309,9 @@ func (r NodeRollout) Validate() error {
 	nodes := map[NodeID]bool{}
 	for _, t := range r.NodeUpdates {
 		if nodes[t.Node] || t.State != NodeUpdateWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
-			return Invalid("node_updates", "node %.64s is in wave %d of %d with state %q: each node must be waiting in exactly one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
+			return Invalid("node_updates",
+				"node %.64s is in wave %d of %d with state %q: each node must be waiting in exactly one wave", t.Node,
+				t.Wave, len(r.Policy.Waves), string(t.State))
 		}
 		nodes[t.Node] = true
 	}
@@ -413,7 +432,8 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 	for _, t := range c.NodeUpdates {
 		i, ok := index[t.Node]
 		if !ok || !r.NodeUpdates[i].State.CanTransitionTo(t.State) {
-			return r, nil, NewError(ErrConflict, "node_updates", "node %s cannot become %s in rollout %s", t.Node, t.State, r.ID)
+			return r, nil, NewError(ErrConflict, "node_updates", "node %s cannot become %s in rollout %s",
+				t.Node, t.State, r.ID)
 		}
 		old := r.NodeUpdates[i]
 		t.Assignment = old.Assignment
@@ -428,18 +448,23 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 		}
 		next.NodeUpdates[i] = t
 		if t.State != old.State && (t.State.Failed() || t.State == NodeUpdateLost) {
-			next.Events = append(next.Events, RolloutEvent{At: at, Node: t.Node, State: string(t.State), Wave: t.Wave, Detail: t.Reason})
+			next.Events = append(next.Events,
+				RolloutEvent{At: at, Node: t.Node, State: string(t.State), Wave: t.Wave, Detail: t.Reason})
 		}
 	}
 	if before.State != next.State || before.Cause != next.Cause {
 		next.Since = at
 	}
 	if before.State != next.State || before.Wave != next.Wave || before.BakeUntil.IsZero() != next.BakeUntil.IsZero() {
-		next.Events = append(next.Events, RolloutEvent{At: at, State: next.Stage(), Wave: next.Wave, Cause: next.Cause, Detail: next.Detail})
+		next.Events = append(next.Events, RolloutEvent{
+			At: at, State: next.Stage(), Wave: next.Wave, Cause: next.Cause, Detail: next.Detail,
+		})
 	}
 	next.Events = next.Events[max(0, len(next.Events)-MaxRolloutEvents):]
 	if c.Verdict != nil {
-		next.Verdicts = append(slices.DeleteFunc(slices.Clone(r.Verdicts), func(v Verdict) bool { return v.Wave == c.Verdict.Wave }), *c.Verdict)
+		next.Verdicts = append(slices.DeleteFunc(slices.Clone(r.Verdicts), func(v Verdict) bool {
+			return v.Wave == c.Verdict.Wave
+		}), *c.Verdict)
 		next.Verdicts = next.Verdicts[max(0, len(next.Verdicts)-MaxVerdicts):]
 	}
 	return next, assignments, nil
@@ -447,7 +472,9 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 
 // assignmentFor returns the assignment that moves a node from old to t, if the transition needs one.
 func (r NodeRollout) assignmentFor(old, t NodeUpdate, v Version) (Assignment, bool) {
-	a := Assignment{Node: t.Node, Version: v, Rollout: r.ID, Epoch: r.Epoch, Kind: r.To.Kind, Release: r.To.Version, Digest: r.To.Digest}
+	a := Assignment{
+		Node: t.Node, Version: v, Rollout: r.ID, Epoch: r.Epoch, Kind: r.To.Kind, Release: r.To.Version, Digest: r.To.Digest,
+	}
 	if t.Rollback && r.RollbackTo != nil {
 		a.Release, a.Digest = r.RollbackTo.Version, r.RollbackTo.Digest
 	}

@@ -183,7 +183,10 @@ const (
 )
 
 // Metrics lists the metrics.
-var Metrics = []Metric{MetricErrors, MetricInternalErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
+var Metrics = []Metric{
+	MetricErrors, MetricInternalErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected,
+	MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines,
+}
 
 // Threshold defines how far a metric may deviate from its baseline before the gate fails.
 type Threshold struct {
@@ -216,7 +219,9 @@ var DefaultThresholds = []Threshold{
 // DefaultRolloutPolicy returns the policy for a group that has not set one.
 func DefaultRolloutPolicy() RolloutPolicy {
 	return RolloutPolicy{
-		Waves:     []WaveSpec{{Nodes: 1, Bake: 600}, {Percent: 10, Bake: 600}, {Percent: 50, Bake: 300}, {Percent: 100, Bake: 300}},
+		Waves: []WaveSpec{
+			{Nodes: 1, Bake: 600}, {Percent: 10, Bake: 600}, {Percent: 50, Bake: 300}, {Percent: 100, Bake: 300},
+		},
 		Probation: 30, HoldTimeout: 1800, MinRequests: 1000,
 	}
 }
@@ -235,7 +240,8 @@ func (p RolloutPolicy) IsFasterThanEmergency(nodes int) bool {
 	bakeSeconds := 0
 	for i, w := range p.Waves {
 		// A later wave with a selector may match no nodes, in which case its bake is skipped.
-		if guaranteed := i == 0 || len(w.Regions)+len(w.Labels) == 0; guaranteed && w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
+		if guaranteed := i == 0 || len(w.Regions)+len(w.Labels) == 0; guaranteed && w.Percent <= 10 &&
+			w.Nodes <= max(1, nodes/10) {
 			bakeSeconds += w.Bake
 		}
 	}
@@ -259,11 +265,16 @@ const (
 // Validate checks the invariants of p.
 func (p RolloutPolicy) Validate() error {
 	if len(p.Waves) == 0 || len(p.Waves) > MaxWaves || len(p.Windows) > MaxWindows || len(p.Thresholds) > len(Metrics) {
-		return Invalid("waves", "%d waves, %d windows and %d thresholds: use 1 to %d waves, and at most %d windows and %d thresholds", len(p.Waves), len(p.Windows), len(p.Thresholds), MaxWaves, MaxWindows, len(Metrics))
+		return Invalid("waves",
+			"%d waves, %d windows and %d thresholds: use 1 to %d waves, and at most %d windows and %d thresholds",
+			len(p.Waves), len(p.Windows), len(p.Thresholds), MaxWaves, MaxWindows, len(Metrics))
 	}
 	for i, w := range p.Waves {
-		if w.Nodes < 0 || w.Percent < 0 || w.Percent > 100 || (w.Nodes == 0) == (w.Percent == 0) || w.Bake < 0 || w.Bake > MaxWaveSeconds {
-			return Invalid("waves", "wave %d has %d nodes, %d %% and a bake of %d s: specify either nodes or 1 to 100 %%, and a bake of 0 to %d s", i, w.Nodes, w.Percent, w.Bake, MaxWaveSeconds)
+		if w.Nodes < 0 || w.Percent < 0 || w.Percent > 100 || (w.Nodes == 0) == (w.Percent == 0) || w.Bake < 0 ||
+			w.Bake > MaxWaveSeconds {
+			return Invalid("waves",
+				"wave %d has %d nodes, %d %% and a bake of %d s: specify either nodes or 1 to 100 %%, and a bake of 0 to %d s",
+				i, w.Nodes, w.Percent, w.Bake, MaxWaveSeconds)
 		}
 		if err := w.Labels.Validate(); err != nil {
 			return err
@@ -272,12 +283,17 @@ func (p RolloutPolicy) Validate() error {
 	if last := p.Waves[len(p.Waves)-1]; last.Percent != 100 || len(last.Regions)+len(last.Labels) > 0 {
 		return Invalid("waves", "the last wave must include all remaining nodes: use 100 %% without regions or labels")
 	}
-	if p.Probation < 0 || p.Probation > MaxProbation || p.HoldTimeout <= 0 || p.HoldTimeout > MaxWaveSeconds || p.MaxUnavailable < 0 {
-		return Invalid("policy", "probation %d s, hold timeout %d s or max unavailable %d is out of range: use 0 to %d s, 1 to %d s, and 0 or more", p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
+	if p.Probation < 0 || p.Probation > MaxProbation || p.HoldTimeout <= 0 || p.HoldTimeout > MaxWaveSeconds ||
+		p.MaxUnavailable < 0 {
+		return Invalid("policy",
+			"probation %d s, hold timeout %d s or max unavailable %d is out of range: use 0 to %d s, 1 to %d s, and 0 or more",
+			p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
 	}
 	for _, t := range p.Thresholds {
 		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.MinDivisor != 0 && t.MinDivisor < 1 {
-			return Invalid("thresholds", "invalid threshold for %q (factor %g, margin %g, min divisor %g): use one of %v, factors of at least 1 and a non-negative margin", string(t.Metric), t.Factor, t.Margin, t.MinDivisor, Metrics)
+			return Invalid("thresholds",
+				"invalid threshold for %q (factor %g, margin %g, min divisor %g): use one of %v, factors of at least "+
+					"1 and a non-negative margin", string(t.Metric), t.Factor, t.Margin, t.MinDivisor, Metrics)
 		}
 	}
 	for _, w := range p.Windows {
@@ -290,9 +306,14 @@ func (p RolloutPolicy) Validate() error {
 
 func (w Window) validate() error {
 	if w.From < 0 || w.To > 24*60 || w.From >= w.To || w.Owner != Vendor && w.Owner != Client {
-		return Invalid("windows", "invalid window of %q from minute %d to %d: the owner must be %s or %s, and the range must be within one day", string(w.Owner), w.From, w.To, Vendor, Client)
+		return Invalid("windows",
+			"invalid window of %q from minute %d to %d: the owner must be %s or %s, and the range must be within one day",
+			string(w.Owner), w.From, w.To, Vendor, Client)
 	}
-	if len(w.Days) > 7 || slices.ContainsFunc(w.Days, func(d time.Weekday) bool { return d < time.Sunday || d > time.Saturday }) {
+	if len(w.Days) > 7 || slices.ContainsFunc(w.Days, func(d time.Weekday) bool {
+		return d < time.Sunday ||
+			d > time.Saturday
+	}) {
 		return Invalid("windows", "a window has at most 7 days, each from 0 (Sunday) to 6")
 	}
 	return nil
@@ -396,7 +417,8 @@ func (u UpdatePolicy) Validate() error {
 	}
 	for _, w := range u.Windows {
 		if w.Owner != Client {
-			return Invalid("windows", "invalid window owner %.40q: a tenant's windows must have the owner %s", string(w.Owner), Client)
+			return Invalid("windows", "invalid window owner %.40q: a tenant's windows must have the owner %s",
+				string(w.Owner), Client)
 		}
 		if err := w.validate(); err != nil {
 			return err

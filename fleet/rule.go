@@ -122,7 +122,8 @@ const (
 
 // RuleKinds lists the kinds of rule.
 var RuleKinds = []RuleKind{
-	RuleRegex, RuleVPatch, RuleDisableAttackType, RuleDisableRule, RuleMode, RuleSensitiveData, RuleResponseHeader, RuleBlockPage, RuleRateLimit,
+	RuleRegex, RuleVPatch, RuleDisableAttackType, RuleDisableRule, RuleMode, RuleSensitiveData, RuleResponseHeader,
+	RuleBlockPage, RuleRateLimit,
 }
 
 // RuleSpec is the definition of a rule, as written by users and sent to nodes. Conditions, Comment and ExpiresAt apply
@@ -253,7 +254,8 @@ func (s RuleSpec) validateShape() error {
 	for _, f := range s.fields() {
 		switch required := slices.Contains(allowed.required, f.name); {
 		case f.set && !required && !slices.Contains(allowed.optional, f.name):
-			return Invalid(f.name, "a rule of kind %s does not support %s (supported: %s): remove the field", s.Kind, f.name, strings.Join(slices.Concat(allowed.required, allowed.optional), ", "))
+			return Invalid(f.name, "a rule of kind %s does not support %s (supported: %s): remove the field", s.Kind,
+				f.name, strings.Join(slices.Concat(allowed.required, allowed.optional), ", "))
 		case !f.set && required && f.name == "pattern":
 			return Invalid("pattern", "the pattern has 0 bytes: use 1 to %d", MaxPatternLength)
 		case !f.set && required:
@@ -272,7 +274,8 @@ func (s RuleSpec) validateKind() error {
 			return Invalid("pattern", "a virtual patch matches either attack types or a pattern: specify only one")
 		}
 		if len(s.AttackTypes) == 0 && s.Pattern == "" && len(s.Point) == 0 && len(s.Conditions) == 0 {
-			return Invalid("point", "this virtual patch would block every request: specify a point, a condition, a pattern or attack types")
+			return Invalid("point",
+				"this virtual patch would block every request: specify a point, a condition, a pattern or attack types")
 		}
 		return validateTypes(s.AttackTypes)
 	case RuleDisableAttackType:
@@ -315,7 +318,8 @@ const maxDisabledRules = 100
 
 func validateRuleIDs(ids []string) error {
 	if len(ids) > maxDisabledRules {
-		return NewError(ErrTooLarge, "rules", "%d rule IDs; the limit is %d: disable an attack type, or split the rule", len(ids), maxDisabledRules)
+		return NewError(ErrTooLarge, "rules", "%d rule IDs; the limit is %d: disable an attack type, or split the rule",
+			len(ids), maxDisabledRules)
 	}
 	for i, id := range ids {
 		if err := ValidateID("rules", id); err != nil {
@@ -330,14 +334,16 @@ func validateRuleIDs(ids []string) error {
 
 // reservedResponseHeaders frame the response or are set by the edge.
 var reservedResponseHeaders = []string{
-	"connection", "keep-alive", "proxy-connection", "transfer-encoding", "te", "trailer", "upgrade", "content-length", "content-type",
+	"connection", "keep-alive", "proxy-connection", "transfer-encoding", "te", "trailer", "upgrade",
+	"content-length", "content-type",
 	"content-encoding", "content-range", "date", "set-cookie", "strict-transport-security", "x-request-id", "alt-svc",
 }
 
 func validateHeader(name, value string) error {
 	const maxName, maxValue = 128, 2048
 	token := func(c rune) bool {
-		return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.ContainsRune("!#$%&'*+-.^_`|~", c)
+		return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' ||
+			strings.ContainsRune("!#$%&'*+-.^_`|~", c)
 	}
 	switch {
 	case len(name) > maxName || strings.ContainsFunc(name, func(c rune) bool { return !token(c) }):
@@ -345,7 +351,8 @@ func validateHeader(name, value string) error {
 	case slices.Contains(reservedResponseHeaders, strings.ToLower(name)):
 		return Invalid("header", "header %s is reserved for the edge or the origin and cannot be set by a rule", name)
 	case len(value) > maxValue || strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c >= 0x7f }):
-		return Invalid("value", "invalid header value of %d bytes: use at most %d bytes of printable ASCII", len(value), maxValue)
+		return Invalid("value", "invalid header value of %d bytes: use at most %d bytes of printable ASCII",
+			len(value), maxValue)
 	}
 	return nil
 }
@@ -357,13 +364,15 @@ const MaxBlockPageBytes = 64 << 10
 func (p *BlockPage) validate() error {
 	switch {
 	case p.ContentType != "text/html" && p.ContentType != "application/json":
-		return Invalid("page.content_type", "invalid block page content type %q: use text/html or application/json", p.ContentType)
+		return Invalid("page.content_type", "invalid block page content type %q: use text/html or application/json",
+			p.ContentType)
 	case p.Status != 0 && (p.Status < 400 || p.Status > 599):
 		return Invalid("page.status", "%d is not an error status: use 400 to 599, or omit it for 403", p.Status)
 	case p.Body == "":
 		return Invalid("page.body", "the page is empty")
 	case len(p.Body) > MaxBlockPageBytes:
-		return NewError(ErrTooLarge, "page.body", "the page has %d bytes; the limit is %d: link images and scripts from elsewhere", len(p.Body), MaxBlockPageBytes)
+		return NewError(ErrTooLarge, "page.body",
+			"the page has %d bytes; the limit is %d: link images and scripts from elsewhere", len(p.Body), MaxBlockPageBytes)
 	}
 	return nil
 }

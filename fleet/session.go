@@ -197,7 +197,8 @@ func (r Report) Validate() error {
 		return err
 	}
 	if len(r.Boot) > maxReportText || len(r.Instance) > maxReportText || len(r.Software) > maxReportText {
-		return NewError(ErrTooLarge, "report", "boot has %d bytes, instance %d and software %d; the limit is %d", len(r.Boot), len(r.Instance), len(r.Software), maxReportText)
+		return NewError(ErrTooLarge, "report", "boot has %d bytes, instance %d and software %d; the limit is %d",
+			len(r.Boot), len(r.Instance), len(r.Software), maxReportText)
 	}
 	if r.Supervisor != nil {
 		if err := r.Supervisor.Validate(); err != nil {
@@ -211,7 +212,9 @@ func (r Report) Validate() error {
 		return err
 	}
 	if len(r.MissingCertificates) > MaxMissingCertificates {
-		return NewError(ErrTooLarge, "missing_certificates", "%d hosts without a certificate are reported; the limit is %d", len(r.MissingCertificates), MaxMissingCertificates)
+		return NewError(ErrTooLarge, "missing_certificates",
+			"%d hosts without a certificate are reported; the limit is %d", len(r.MissingCertificates),
+			MaxMissingCertificates)
 	}
 	for _, h := range r.MissingCertificates {
 		if _, err := ParseHost(string(h)); err != nil {
@@ -219,7 +222,8 @@ func (r Report) Validate() error {
 		}
 	}
 	if len(r.Manifests) > len(ManifestKinds) {
-		return NewError(ErrTooLarge, "manifests", "%d manifests are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
+		return NewError(ErrTooLarge, "manifests", "%d manifests are reported; there are %d kinds", len(r.Manifests),
+			len(ManifestKinds))
 	}
 	for i, h := range r.Manifests {
 		if err := h.Kind.Validate(); err != nil {
@@ -229,7 +233,8 @@ func (r Report) Validate() error {
 			return Invalid("manifests", "two manifests of kind %s are reported", h.Kind)
 		}
 		if len(h.Root) > maxReason || len(h.Reason) > maxReason {
-			return NewError(ErrTooLarge, "reason", "the root has %d bytes and the reason %d; the limit is %d", len(h.Root), len(h.Reason), maxReason)
+			return NewError(ErrTooLarge, "reason", "the root has %d bytes and the reason %d; the limit is %d",
+				len(h.Root), len(h.Reason), maxReason)
 		}
 	}
 	return nil
@@ -237,7 +242,8 @@ func (r Report) Validate() error {
 
 func (r Report) validateRejected() error {
 	if len(r.Rejected) > MaxRejectedBundles {
-		return NewError(ErrTooLarge, "rejected", "%d rejected bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
+		return NewError(ErrTooLarge, "rejected", "%d rejected bundles are reported; the limit is %d", len(r.Rejected),
+			MaxRejectedBundles)
 	}
 	for _, b := range r.Rejected {
 		if err := errors.Join(ValidateID("tenant", b.Tenant), b.Kind.Validate(), b.Digest.Validate()); err != nil {

@@ -8,7 +8,11 @@ import (
 )
 
 func TestReport_Validate(t *testing.T) {
-	good := fleet.Report{Node: "n1", Boot: "b1", Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "garbage of a rejected manifest", Reason: "no"}, {Kind: fleet.ManifestCerts}}}
+	good := fleet.Report{
+		Node: "n1", Boot: "b1", Manifests: []fleet.ManifestReport{
+			{Kind: fleet.ManifestConfig, Root: "garbage of a rejected manifest", Reason: "no"}, {Kind: fleet.ManifestCerts},
+		},
+	}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
@@ -19,9 +23,13 @@ func TestReport_Validate(t *testing.T) {
 		"long version":       func(r *fleet.Report) { r.Software = long },
 		"too many manifests": func(r *fleet.Report) { r.Manifests = make([]fleet.ManifestReport, 4) },
 		"unknown kind":       func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "x"}} },
-		"duplicate kind":     func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs"}, {Kind: "certs"}} },
-		"long reason":        func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Reason: long}} },
-		"long root digest":   func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Root: fleet.Digest(long)}} },
+		"duplicate kind": func(r *fleet.Report) {
+			r.Manifests = []fleet.ManifestReport{{Kind: "certs"}, {Kind: "certs"}}
+		},
+		"long reason": func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Reason: long}} },
+		"long root digest": func(r *fleet.Report) {
+			r.Manifests = []fleet.ManifestReport{{Kind: "certs", Root: fleet.Digest(long)}}
+		},
 	} {
 		r := good
 		change(&r)

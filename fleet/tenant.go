@@ -51,7 +51,9 @@ func (t Tenant) Validate() error {
 		return err
 	}
 	if t.Spec.EventDays < 0 || t.Spec.EventDays > MaxEventDays {
-		return Invalid("event_days", "event retention of %d days is out of range: use 1 to %d, or 0 for the control plane's retention", t.Spec.EventDays, MaxEventDays)
+		return Invalid("event_days",
+			"event retention of %d days is out of range: use 1 to %d, or 0 for the control plane's retention",
+			t.Spec.EventDays, MaxEventDays)
 	}
 	if err := validateRanges("allowed_origins", t.Spec.AllowedOrigins); err != nil {
 		return err
@@ -114,9 +116,12 @@ func (g Group) ClientOwned() bool { return g.Spec.Form != SecurityEdge }
 func (g Group) CheckTenant(t Tenant) error {
 	switch {
 	case g.Owner != "" && g.Owner != t.ID:
-		return NewError(ErrConflict, "group", "node group %s belongs to tenant %s and cannot serve tenant %s: choose another group", g.Name, g.Owner, t.ID)
+		return NewError(ErrConflict, "group",
+			"node group %s belongs to tenant %s and cannot serve tenant %s: choose another group", g.Name, g.Owner, t.ID)
 	case g.Spec.Form != t.Spec.Form:
-		return NewError(ErrConflict, "form", "node group %s has the form %s, but tenant %s has the form %s: use --form %[2]s, or create a group with 'fleetctl group add NAME --form %[4]s' and use --group NAME",
+		return NewError(ErrConflict, "form",
+			"node group %s has the form %s, but tenant %s has the form %s: use --form %[2]s, or create a group with "+
+				"'fleetctl group add NAME --form %[4]s' and use --group NAME",
 			g.Name, g.Spec.Form, t.ID, t.Spec.Form)
 	}
 	return nil

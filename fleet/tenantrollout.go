@@ -32,7 +32,9 @@ func (p CanaryPolicy) Bake() time.Duration { return time.Duration(p.BakeSeconds)
 // Validate checks the invariants of p.
 func (p CanaryPolicy) Validate() error {
 	if p.BakeSeconds < 0 || p.Bake() > MaxBake {
-		return Invalid("bake", "bake of %d seconds is out of range: use at most %d, or 0 to deploy to all nodes at once", p.BakeSeconds, int(MaxBake.Seconds()))
+		return Invalid("bake",
+			"bake of %d seconds is out of range: use at most %d, or 0 to deploy to all nodes at once", p.BakeSeconds,
+			int(MaxBake.Seconds()))
 	}
 	return ValidateID("group", p.Group)
 }
@@ -167,18 +169,23 @@ type ChangeStatus struct {
 
 // Status returns the status of r without its content.
 func (r TenantRollout) Status() ChangeStatus {
-	return ChangeStatus{Tenant: r.Tenant, State: r.State, Kinds: r.Kinds, Since: r.Since, Node: r.Node, Reason: r.Reason, Quarantine: r.Quarantine}
+	return ChangeStatus{
+		Tenant: r.Tenant, State: r.State, Kinds: r.Kinds, Since: r.Since, Node: r.Node, Reason: r.Reason,
+		Quarantine: r.Quarantine,
+	}
 }
 
 // String describes the status as a predicate that follows "the change".
 func (s ChangeStatus) String() string {
 	switch {
 	case s.Quarantine != nil:
-		return fmt.Sprintf("is on hold because the tenant has been in quarantine since %s: %s", s.Quarantine.At.UTC().Format(time.RFC3339), cmp.Or(s.Quarantine.Reason, "no reason was given"))
+		return fmt.Sprintf("is on hold because the tenant has been in quarantine since %s: %s",
+			s.Quarantine.At.UTC().Format(time.RFC3339), cmp.Or(s.Quarantine.Reason, "no reason was given"))
 	case s.State == RolloutStopped:
 		return fmt.Sprintf("was stopped by the canary, and no node runs it: %s", s.Reason)
 	case s.State == RolloutCanary:
-		return fmt.Sprintf("is on the canary, node %s, since %s; the other nodes receive it after a successful bake", s.Node, s.Since.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("is on the canary, node %s, since %s; the other nodes receive it after a successful bake",
+			s.Node, s.Since.UTC().Format(time.RFC3339))
 	case s.Reason != "":
 		return fmt.Sprintf("is waiting for the canary: %s", s.Reason)
 	}

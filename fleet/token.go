@@ -98,14 +98,17 @@ func checksum(s string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([
 func ParseToken(text string) (id TokenID, secret string, err error) {
 	parts := strings.Split(text, ".")
 	if len(text) > maxTokenText || len(parts) != 3 || parts[0] != TokenPrefix || !validID(parts[1]) {
-		return "", "", NewError(ErrUnauthenticated, "token", "not an API token: a token starts with %s. and has three parts", TokenPrefix)
+		return "", "", NewError(ErrUnauthenticated, "token",
+			"not an API token: a token starts with %s. and has three parts", TokenPrefix)
 	}
 	if len(parts[2]) != secretLength+checksumLength {
-		return "", "", NewError(ErrUnauthenticated, "token", "the API token is truncated or has trailing characters: copy it again")
+		return "", "", NewError(ErrUnauthenticated, "token",
+			"the API token is truncated or has trailing characters: copy it again")
 	}
 	end := len(text) - checksumLength
 	if checksum(text[:end]) != text[end:] {
-		return "", "", NewError(ErrUnauthenticated, "token", "the API token is mistyped: its checksum does not match; copy it again")
+		return "", "", NewError(ErrUnauthenticated, "token",
+			"the API token is mistyped: its checksum does not match; copy it again")
 	}
 	return TokenID(parts[1]), parts[2][:secretLength], nil
 }

@@ -59,7 +59,9 @@ func TestParseToken(t *testing.T) {
 
 func FuzzParseToken(f *testing.F) {
 	good := fleet.FormatToken("tok-1", secret)
-	for _, s := range []string{good, good + "x", good[1:], "eft1..", "eft1.tok-1.", "...", strings.ToUpper(good), "Bearer " + good} {
+	for _, s := range []string{
+		good, good + "x", good[1:], "eft1..", "eft1.tok-1.", "...", strings.ToUpper(good), "Bearer " + good,
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -153,7 +153,8 @@ func (s TriggerSpec) Validate() error {
 		return s.List.Validate()
 	}
 	if s.MaxEntries < 0 || s.MaxEntries > MaxListEntries/2 {
-		return Invalid("max_entries", "%d entries is out of range: use 1 to %d, or omit it for %d", s.MaxEntries, MaxListEntries/2, DefaultTriggerEntries)
+		return Invalid("max_entries", "%d entries is out of range: use 1 to %d, or omit it for %d", s.MaxEntries,
+			MaxListEntries/2, DefaultTriggerEntries)
 	}
 	if len(s.Comment) > MaxCommentLength {
 		return NewError(ErrTooLarge, "comment", "the comment has %d bytes; the limit is %d", len(s.Comment), MaxCommentLength)

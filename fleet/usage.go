@@ -75,14 +75,16 @@ func (u HostUsage) Validate() error {
 		return err
 	}
 	if len(u.Endpoints) > MaxHostEndpoints {
-		return NewError(ErrTooLarge, "endpoints", "the host has %d endpoints; the limit is %d", len(u.Endpoints), MaxHostEndpoints)
+		return NewError(ErrTooLarge, "endpoints", "the host has %d endpoints; the limit is %d", len(u.Endpoints),
+			MaxHostEndpoints)
 	}
 	for _, e := range u.Endpoints {
 		if len(e.Method) > 32 || len(e.Path) > MaxEndpointPath || !strings.HasPrefix(e.Path, "/") {
 			return Invalid("path", "%.50q %.100q is not an endpoint", e.Method, e.Path)
 		}
 		if len(e.Parameters) > MaxEndpointParameters {
-			return NewError(ErrTooLarge, "parameters", "an endpoint has %d parameters; the limit is %d", len(e.Parameters), MaxEndpointParameters)
+			return NewError(ErrTooLarge, "parameters", "an endpoint has %d parameters; the limit is %d",
+				len(e.Parameters), MaxEndpointParameters)
 		}
 		for _, p := range e.Parameters {
 			size := 0

@@ -284,7 +284,8 @@ func (a Approval) Validate() error {
 	case a.Operation == "" || a.Method == "" || a.Path == "":
 		return Invalid("operation", "the operation, method and path are required")
 	case len(a.Body) > MaxApprovalBody || len(a.Path) > 2048, len(a.IfMatch) > 64:
-		return NewError(ErrTooLarge, "body", "the request has %d bytes; the limit for requests that need approval is %d", len(a.Body), MaxApprovalBody)
+		return NewError(ErrTooLarge, "body",
+			"the request has %d bytes; the limit for requests that need approval is %d", len(a.Body), MaxApprovalBody)
 	case len(a.Reason) > MaxCommentLength:
 		return NewError(ErrTooLarge, "reason", "the reason has %d bytes; the limit is %d", len(a.Reason), MaxCommentLength)
 	}

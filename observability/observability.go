@@ -115,10 +115,12 @@ func newExporters(ctx context.Context, endpoint string) (exporters, error) {
 	}
 	u, err := url.Parse(endpoint)
 	if err == nil && u.User != nil {
-		return exporters{}, fleet.Invalid("otlp_endpoint", "the collector URL must not contain credentials: set them in the OTEL_EXPORTER_OTLP_HEADERS environment variable")
+		return exporters{}, fleet.Invalid("otlp_endpoint",
+			"the collector URL must not contain credentials: set them in the OTEL_EXPORTER_OTLP_HEADERS environment variable")
 	}
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" {
-		return exporters{}, fleet.Invalid("otlp_endpoint", "%q is not a valid collector base URL, such as http://127.0.0.1:4318", endpoint)
+		return exporters{}, fleet.Invalid("otlp_endpoint",
+			"%q is not a valid collector base URL, such as http://127.0.0.1:4318", endpoint)
 	}
 	traces, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(u.JoinPath("v1/traces").String()))
 	if err != nil {

@@ -81,7 +81,8 @@ func TestMetrics_WellFormed(t *testing.T) {
 			t.Errorf("%s needs a unit and a description that ends with a period", m.Name)
 		}
 		for i, l := range m.Labels {
-			if !label.MatchString(l) || slices.Contains([]string{"le", "quantile", "job", "instance"}, l) || slices.Contains(m.Labels[:i], l) {
+			if !label.MatchString(l) || slices.Contains([]string{"le", "quantile", "job", "instance"}, l) ||
+				slices.Contains(m.Labels[:i], l) {
 				t.Errorf("%s: invalid label %q", m.Name, l)
 			}
 		}
@@ -90,11 +91,20 @@ func TestMetrics_WellFormed(t *testing.T) {
 
 func TestCheckExposition(t *testing.T) {
 	for name, tc := range map[string]struct{ body, want string }{
-		"undeclared name": {"# TYPE edgefleet_nonsense_total counter\nedgefleet_nonsense_total 1\n", "edgefleet_nonsense_total is not declared"},
-		"wrong type":      {"# TYPE edgefleet_build_info counter\nedgefleet_build_info{version=\"1\"} 1\n", "is a counter and declared as a gauge"},
-		"missing label":   {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info 1\n", "declared with [version]"},
-		"extra label":     {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info{ip=\"1\",version=\"1\"} 1\n", "has the labels [ip version]"},
-		"invalid format":  {"<html>", "not a Prometheus exposition"},
+		"undeclared name": {
+			"# TYPE edgefleet_nonsense_total counter\nedgefleet_nonsense_total 1\n",
+			"edgefleet_nonsense_total is not declared",
+		},
+		"wrong type": {
+			"# TYPE edgefleet_build_info counter\nedgefleet_build_info{version=\"1\"} 1\n",
+			"is a counter and declared as a gauge",
+		},
+		"missing label": {"# TYPE edgefleet_build_info gauge\nedgefleet_build_info 1\n", "declared with [version]"},
+		"extra label": {
+			"# TYPE edgefleet_build_info gauge\nedgefleet_build_info{ip=\"1\",version=\"1\"} 1\n",
+			"has the labels [ip version]",
+		},
+		"invalid format": {"<html>", "not a Prometheus exposition"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := observability.CheckExposition(strings.NewReader(tc.body))
@@ -147,7 +157,8 @@ func TestHandler_Readiness(t *testing.T) {
 	tel.Health.Set("disk", errors.New("full"))
 	tel.Health.Set("disk", nil)
 	code, body := get(t, tel, "/readyz")
-	if want := "{\"ready\":false,\"failing\":{\"raft\":\"no leader\"}}\n"; code != http.StatusServiceUnavailable || body != want {
+	if want := "{\"ready\":false,\"failing\":{\"raft\":\"no leader\"}}\n"; code != http.StatusServiceUnavailable ||
+		body != want {
 		t.Errorf("readyz: %d %s", code, body)
 	}
 	tel.Health.Ready()["raft"] = "changed by a caller"
@@ -158,7 +169,8 @@ func TestHandler_Readiness(t *testing.T) {
 
 func TestLogger_Attributes(t *testing.T) {
 	var out bytes.Buffer
-	tel, err := observability.Setup(t.Context(), observability.Options{Service: "edgenode", Instance: "n1", LogFormat: "json", LogLevel: "warn", Output: &out})
+	tel, err := observability.Setup(t.Context(),
+		observability.Options{Service: "edgenode", Instance: "n1", LogFormat: "json", LogLevel: "warn", Output: &out})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -196,7 +208,8 @@ func TestSetup_RejectsInvalidOptions(t *testing.T) {
 			t.Errorf("%s: %v", field, err)
 		}
 	}
-	_, err := observability.Setup(t.Context(), observability.Options{Service: "x", OTLPEndpoint: "http://user:secret@127.0.0.1"})
+	_, err := observability.Setup(t.Context(),
+		observability.Options{Service: "x", OTLPEndpoint: "http://user:secret@127.0.0.1"})
 	if !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "secret") {
 		t.Errorf("credentials in an endpoint: %v", err)
 	}
@@ -220,7 +233,8 @@ func TestSetup_ExportsOTLP(t *testing.T) {
 	c := &collector{paths: map[string]int{}}
 	srv := httptest.NewServer(c)
 	defer srv.Close()
-	tel, err := observability.Setup(t.Context(), observability.Options{Service: "controlplane", OTLPEndpoint: srv.URL, Output: io.Discard})
+	tel, err := observability.Setup(t.Context(),
+		observability.Options{Service: "controlplane", OTLPEndpoint: srv.URL, Output: io.Discard})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +253,8 @@ func TestSetup_ExportsOTLP(t *testing.T) {
 func TestShutdown_UnreachableCollector(t *testing.T) {
 	srv := httptest.NewServer(http.NotFoundHandler())
 	srv.Close()
-	tel, err := observability.Setup(t.Context(), observability.Options{Service: "controlplane", OTLPEndpoint: srv.URL, Output: io.Discard})
+	tel, err := observability.Setup(t.Context(),
+		observability.Options{Service: "controlplane", OTLPEndpoint: srv.URL, Output: io.Discard})
 	if err != nil {
 		t.Fatal(err)
 	}

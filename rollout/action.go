@@ -33,7 +33,8 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 	a := s.newPlanner(now)
 	r := &a.next
 	conflict := func(detail string) (fleet.RolloutChange, error) {
-		return fleet.RolloutChange{}, fleet.NewError(fleet.ErrConflict, "rollout", "cannot %s rollout %s in state %s: %s", action, r.ID, r.State, detail)
+		return fleet.RolloutChange{}, fleet.NewError(fleet.ErrConflict, "rollout",
+			"cannot %s rollout %s in state %s: %s", action, r.ID, r.State, detail)
 	}
 	switch action {
 	case ActionPause:
@@ -66,7 +67,8 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 			break
 		}
 		restart := r.State == fleet.NodeRolloutFailed && !s.Busy
-		if !restart && r.State != fleet.NodeRolloutActive && r.State != fleet.NodeRolloutPaused && r.State != fleet.NodeRolloutFrozen {
+		if !restart && r.State != fleet.NodeRolloutActive && r.State != fleet.NodeRolloutPaused &&
+			r.State != fleet.NodeRolloutFrozen {
 			return conflict("it has no node updates to retry; start another rollout")
 		}
 		r.Epoch++
@@ -91,7 +93,8 @@ func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.
 		r.Epoch++
 		a.transition(fleet.NodeRolloutHalted, fleet.CauseOperator, reason)
 	default:
-		return fleet.RolloutChange{}, fleet.Invalid("action", "unknown rollout action %q: use one of %v", string(action), Actions)
+		return fleet.RolloutChange{}, fleet.Invalid("action", "unknown rollout action %q: use one of %v",
+			string(action), Actions)
 	}
 	c, _ := a.change()
 	return c, nil
@@ -103,10 +106,12 @@ func (s Snapshot) Throttle(pace fleet.Pace) (fleet.RolloutChange, error) {
 	r := s.Rollout
 	c, next := fleet.RolloutChange{RolloutProgress: r.RolloutProgress, Pace: &pace}, r.Policy.WithPace(pace)
 	if pace == (fleet.Pace{}) || pace.MaxUnavailable < 0 || pace.Bake < 0 || pace.Bake > fleet.MaxWaveSeconds {
-		return c, fleet.Invalid("pace", "specify a lower number of unavailable nodes, or a longer bake of up to %d s", fleet.MaxWaveSeconds)
+		return c, fleet.Invalid("pace", "specify a lower number of unavailable nodes, or a longer bake of up to %d s",
+			fleet.MaxWaveSeconds)
 	}
 	if r.State.IsTerminal() {
-		return c, fleet.NewError(fleet.ErrConflict, "rollout", "cannot throttle rollout %s in state %s: it has finished", r.ID, r.State)
+		return c, fleet.NewError(fleet.ErrConflict, "rollout",
+			"cannot throttle rollout %s in state %s: it has finished", r.ID, r.State)
 	}
 	size := map[fleet.RegionName]int{}
 	for _, n := range s.Nodes {
@@ -114,7 +119,9 @@ func (s Snapshot) Throttle(pace fleet.Pace) (fleet.RolloutChange, error) {
 	}
 	for _, n := range s.Nodes {
 		if limit := MaxUnavailable(r.Policy, size[n.Spec.Region]); MaxUnavailable(next, size[n.Spec.Region]) > limit {
-			return c, fleet.NewError(fleet.ErrConflict, "max_unavailable", "rollout %s allows %d unavailable nodes in region %s: to raise that, change the policy and start another rollout with --supersede", r.ID, limit, n.Spec.Region)
+			return c, fleet.NewError(fleet.ErrConflict, "max_unavailable",
+				"rollout %s allows %d unavailable nodes in region %s: to raise that, change the policy and start "+
+					"another rollout with --supersede", r.ID, limit, n.Spec.Region)
 		}
 	}
 	if pace.Bake > 0 {

@@ -113,7 +113,9 @@ func (a *planner) change() (fleet.RolloutChange, bool) {
 		}
 	}
 	prev, next := a.Rollout.RolloutProgress, a.next.RolloutProgress
-	moved := prev.State != next.State || prev.Cause != next.Cause || prev.Wave != next.Wave || !prev.BakeUntil.Equal(next.BakeUntil) || !prev.LastEvaluatedAt.Equal(next.LastEvaluatedAt) || !prev.ClearSince.Equal(next.ClearSince) || !prev.StalledSince.Equal(next.StalledSince)
+	moved := prev.State != next.State || prev.Cause != next.Cause || prev.Wave != next.Wave ||
+		!prev.BakeUntil.Equal(next.BakeUntil) || !prev.LastEvaluatedAt.Equal(next.LastEvaluatedAt) ||
+		!prev.ClearSince.Equal(next.ClearSince) || !prev.StalledSince.Equal(next.StalledSince)
 	return c, moved || len(c.NodeUpdates) > 0
 }
 
@@ -143,7 +145,8 @@ func (a *planner) decide() {
 		a.startRollback()
 	case fleet.NodeRolloutRollingBack:
 		a.stepRollback()
-	case fleet.NodeRolloutCanceled, fleet.NodeRolloutSuperseded, fleet.NodeRolloutRejected, fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
+	case fleet.NodeRolloutCanceled, fleet.NodeRolloutSuperseded, fleet.NodeRolloutRejected, fleet.NodeRolloutSucceeded,
+		fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
 		a.cancelUnstarted()
 	}
 }
@@ -178,7 +181,8 @@ func (a *planner) reject() bool {
 	case authErr != nil:
 		a.transition(fleet.NodeRolloutRejected, fleet.CauseClientOwned, authErr.Error())
 	case a.Listed != a.next.To.Digest:
-		a.transition(fleet.NodeRolloutRejected, fleet.CauseNotListed, a.next.To.String()+" is no longer listed, or its digest has changed")
+		a.transition(fleet.NodeRolloutRejected, fleet.CauseNotListed,
+			a.next.To.String()+" is no longer listed, or its digest has changed")
 	case len(a.next.NodeUpdates) == 0:
 		a.transition(fleet.NodeRolloutRejected, fleet.CauseNoNodes, "no node is eligible for "+a.next.To.String())
 	default:
@@ -191,11 +195,13 @@ func (a *planner) reject() bool {
 func (s Snapshot) BlockedReason(now time.Time) string {
 	for _, f := range s.Freezes {
 		if f.Blocks(s.Rollout.Group, s.Rollout.To, now) {
-			return fmt.Sprintf("freeze %s of the %s until %s: %s", f.ID, f.Owner, f.Expires.UTC().Format(time.RFC3339), f.Reason)
+			return fmt.Sprintf("freeze %s of the %s until %s: %s", f.ID, f.Owner, f.Expires.UTC().Format(time.RFC3339),
+				f.Reason)
 		}
 	}
 	for _, owner := range []fleet.Party{fleet.Vendor, fleet.Client} {
-		windows := slices.DeleteFunc(slices.Clone(s.Rollout.Policy.Windows), func(w fleet.Window) bool { return w.Owner != owner })
+		windows := slices.DeleteFunc(slices.Clone(s.Rollout.Policy.Windows),
+			func(w fleet.Window) bool { return w.Owner != owner })
 		if outsideWindows(windows, now) || owner == fleet.Client && outsideWindows(s.Windows, now) {
 			return fmt.Sprintf("outside the %s's update windows", owner)
 		}
@@ -276,7 +282,8 @@ func (a *planner) haltOnFailure() bool {
 		if a.isRemoved(t) || t.State == fleet.NodeUpdateLost {
 			continue
 		}
-		if (t.State == fleet.NodeUpdateCommitted || a.kind.UsesManifest() && t.MayRunRelease()) && a.Observations[t.Node].Restarted {
+		if (t.State == fleet.NodeUpdateCommitted || a.kind.UsesManifest() && t.MayRunRelease()) &&
+			a.Observations[t.Node].Restarted {
 			t.Reason = "its worker exited after the release was committed"
 		} else if !t.State.Failed() {
 			continue
@@ -294,7 +301,8 @@ func (a *planner) haltOnFailure() bool {
 			return true
 		}
 		if budget := a.failureBudget(200); len(failed) > budget {
-			a.transition(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, fmt.Sprintf("%d nodes failed the update (maximum %d); %s", len(failed), budget, first))
+			a.transition(fleet.NodeRolloutHalted, fleet.CauseNodesFailed,
+				fmt.Sprintf("%d nodes failed the update (maximum %d); %s", len(failed), budget, first))
 			return true
 		}
 	}
@@ -329,7 +337,8 @@ func (a *planner) holdCause() (fleet.RolloutCause, string) {
 	for _, t := range a.next.NodeUpdates {
 		n, ok := a.nodes[t.Node]
 		expectedDown := a.kind.takesNodeOffline() && t.HoldsSlot()
-		if !ok || a.kind.MitigatesIncident && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (expectedDown || n.Observed.State != fleet.NodeDown) {
+		if !ok || a.kind.MitigatesIncident && !t.MayRunRelease() ||
+			t.State != fleet.NodeUpdateLost && (expectedDown || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
 		if unreachable++; t.MayRunRelease() && a.next.Wave == 0 {
@@ -364,7 +373,8 @@ func (a *planner) stepFrozen() {
 		a.transition(fleet.NodeRolloutHalted, fleet.CauseHoldTimeout, detail)
 	case cause != "":
 		r.ClearSince = time.Time{}
-	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.kind.resumesAtOnce && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):
+	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.kind.resumesAtOnce &&
+		(r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):
 		if r.ClearSince.IsZero() {
 			r.ClearSince = a.now
 		}

@@ -17,7 +17,9 @@ const tick = 2 * time.Minute
 
 // shortPolicy returns a policy in which every duration is one or two ticks.
 func shortPolicy() fleet.RolloutPolicy {
-	return fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 100, Bake: 120}}, HoldTimeout: 240, MinRequests: 1000}
+	return fleet.RolloutPolicy{
+		Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 100, Bake: 120}}, HoldTimeout: 240, MinRequests: 1000,
+	}
 }
 
 // event is a possible transition of a simulation. do reports whether it was applicable.
@@ -32,14 +34,22 @@ type event struct {
 func events(w *simulation) []event {
 	all := []event{
 		{"time", func(w *simulation) bool { w.now = w.now.Add(tick); return true }, true},
-		{"bad traffic", func(w *simulation) bool { bad := w.updated.Errors < 5000; w.updated.Errors = 5000; return bad }, false},
+		{
+			"bad traffic", func(w *simulation) bool {
+				bad := w.updated.Errors < 5000
+				w.updated.Errors = 5000
+				return bad
+			}, false,
+		},
 		{"silence", func(w *simulation) bool { w.unreachable = !w.unreachable; return true }, false},
 		{"freeze", func(w *simulation) bool {
 			if len(w.freezes) > 0 {
 				w.freezes = nil
 				return true
 			}
-			w.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Vendor, Reason: "incident", Expires: w.now.Add(1000 * time.Hour)}}
+			w.freezes = []fleet.Freeze{
+				{ID: "f1", Owner: fleet.Vendor, Reason: "incident", Expires: w.now.Add(1000 * time.Hour)},
+			}
 			return true
 		}, false},
 	}
@@ -137,7 +147,10 @@ func explore(t *testing.T, nodes int) {
 		}
 	}
 	t.Logf("%d states: %v", len(seen), states)
-	for _, s := range []fleet.NodeRolloutState{fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutCanceled, fleet.NodeRolloutFrozen, fleet.NodeRolloutPaused} {
+	for _, s := range []fleet.NodeRolloutState{
+		fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutCanceled,
+		fleet.NodeRolloutFrozen, fleet.NodeRolloutPaused,
+	} {
 		if states[s] == 0 {
 			t.Errorf("state %s was never reached", s)
 		}
@@ -203,5 +216,6 @@ func (w *simulation) heal() error {
 			continue
 		}
 	}
-	return fmt.Errorf("rollout did not finish after healing: %s (%s: %s)", w.rollout.Stage(), w.rollout.Cause, w.rollout.Detail)
+	return fmt.Errorf("rollout did not finish after healing: %s (%s: %s)", w.rollout.Stage(), w.rollout.Cause,
+		w.rollout.Detail)
 }

@@ -28,7 +28,8 @@ func (a *planner) checkErrorBudget() string {
 		}
 	}
 	share := float64(all.Faults) / float64(max(all.Requests, 1))
-	if minRequests := a.next.Policy.MinRequests; a.next.Emergency || minRequests == 0 || all.Requests < minRequests || all.Faults < minCount || share <= maxBurn {
+	if minRequests := a.next.Policy.MinRequests; a.next.Emergency || minRequests == 0 || all.Requests < minRequests ||
+		all.Faults < minCount || share <= maxBurn {
 		return ""
 	}
 	return fmt.Sprintf("the edge failed %.2g %% of the group's recent requests (maximum %.2g %%)", 100*share, 100*maxBurn)
@@ -65,7 +66,8 @@ func (a *planner) compareWaves(first, last int) fleet.Verdict {
 	v.Requests, v.Control = cohort.Requests, control.Requests
 	if v.Requests < minRequests || v.Control < minRequests {
 		v.Result = fleet.Inconclusive
-		v.Reason = fmt.Sprintf("%d requests on updated nodes and %d in the baseline; both need at least %d", v.Requests, v.Control, minRequests)
+		v.Reason = fmt.Sprintf("%d requests on updated nodes and %d in the baseline; both need at least %d", v.Requests,
+			v.Control, minRequests)
 		return v
 	}
 	thresholds := a.next.Policy.Thresholds
@@ -102,7 +104,8 @@ func (a *planner) cohorts(first, last int) (cohort, control, before workerMetric
 		if t.LeaseCount > 0 {
 			before.count++
 		}
-		if updated[t.Node] = t.MayRunRelease(); t.Wave >= first && t.Wave <= last && !a.isRemoved(t) && !t.Rollback && (t.State == fleet.NodeUpdateProbation || t.State == fleet.NodeUpdateCommitted) {
+		if updated[t.Node] = t.MayRunRelease(); t.Wave >= first && t.Wave <= last && !a.isRemoved(t) && !t.Rollback &&
+			(t.State == fleet.NodeUpdateProbation || t.State == fleet.NodeUpdateCommitted) {
 			obs := a.Observations[t.Node]
 			if t.Wave < a.next.Wave {
 				obs.Total = obs.SinceWave // same period as the control group
@@ -112,7 +115,8 @@ func (a *planner) cohorts(first, last int) (cohort, control, before workerMetric
 		}
 	}
 	for id, n := range a.nodes {
-		runsRelease := updated[id] || !a.kind.UsesManifest() && n.Observed.Supervisor != nil && n.Observed.Supervisor.Release == a.next.To.Version
+		runsRelease := updated[id] ||
+			!a.kind.UsesManifest() && n.Observed.Supervisor != nil && n.Observed.Supervisor.Release == a.next.To.Version
 		if regions[n.Spec.Region] && !runsRelease && n.Observed.State == fleet.NodeUp {
 			control.add(a.Observations[id].SinceWave)
 		}
@@ -130,7 +134,9 @@ func threshold(p fleet.RolloutPolicy, m fleet.Metric) fleet.Threshold {
 func checkMetric(t fleet.Threshold, cohort, control workerMetrics) fleet.GateCheck {
 	observed, count := measure(t.Metric, cohort)
 	baseline, _ := measure(t.Metric, control)
-	c := fleet.GateCheck{Metric: t.Metric, Observed: observed, Baseline: baseline, Max: baseline*t.Factor + t.Margin, Result: fleet.Pass}
+	c := fleet.GateCheck{
+		Metric: t.Metric, Observed: observed, Baseline: baseline, Max: baseline*t.Factor + t.Margin, Result: fleet.Pass,
+	}
 	if t.MinDivisor > 0 && baseline*float64(cohort.Requests) >= minFindings {
 		c.Min = baseline / t.MinDivisor
 	}

@@ -32,10 +32,13 @@ func SwitchesDue(last fleet.NodeRollout, desired []fleet.BundleSwitch, now time.
 	}
 	if slices.Equal(last.Switches.To, desired) {
 		return now.Sub(last.Since) >= switchRetryInterval && last.State != fleet.NodeRolloutActive &&
-			slices.ContainsFunc(last.SwitchBundle().On, func(k fleet.BundleSwitch) bool { return !slices.Contains(desired, k) })
+			slices.ContainsFunc(last.SwitchBundle().On, func(k fleet.BundleSwitch) bool {
+				return !slices.Contains(desired, k)
+			})
 	}
 	remaining := fleet.SwitchChange{From: last.Switches.From, To: desired}.Steps()
-	return last.State != fleet.NodeRolloutActive || slices.ContainsFunc(last.Switches.Steps(), func(s string) bool { return !slices.Contains(remaining, s) })
+	return last.State != fleet.NodeRolloutActive ||
+		slices.ContainsFunc(last.Switches.Steps(), func(s string) bool { return !slices.Contains(remaining, s) })
 }
 
 // PlanSwitches returns the rollout that follows last and deploys the desired kill switches to g. It goes to a canary,
@@ -47,7 +50,9 @@ func PlanSwitches(v State, g fleet.Group, last fleet.NodeRollout) fleet.NodeRoll
 	canary, _ := v.CanaryPolicy(g.Name)
 	groupPolicy := v.Updates(g.Name).Policy
 	policy := fleet.RolloutPolicy{
-		Waves:       []fleet.WaveSpec{{Nodes: 1, Bake: canary.BakeSeconds}, {Percent: 10, Bake: canary.BakeSeconds}, {Percent: 100}},
+		Waves: []fleet.WaveSpec{
+			{Nodes: 1, Bake: canary.BakeSeconds}, {Percent: 10, Bake: canary.BakeSeconds}, {Percent: 100},
+		},
 		HoldTimeout: int(switchTimeout.Seconds()), MinRequests: min(groupPolicy.MinRequests, switchMinRequests),
 	}
 	for _, m := range switchMetrics {
@@ -57,7 +62,9 @@ func PlanSwitches(v State, g fleet.Group, last fleet.NodeRollout) fleet.NodeRoll
 		return n.Observed.State != fleet.NodeUp || n.Spec.Cordoned || n.CheckAccess() != nil
 	})
 	Request{Seed: id}.sortNodes(nodes)
-	r := fleet.NodeRollout{ID: fleet.RolloutID(id), Group: g.Name, To: c.Release(), Switches: c, Emergency: true, Policy: policy}
+	r := fleet.NodeRollout{
+		ID: fleet.RolloutID(id), Group: g.Name, To: c.Release(), Switches: c, Emergency: true, Policy: policy,
+	}
 	r.NodeUpdates, r.Policy.Waves = assignWaves(policy, healthyFirst(v, g.Name, nodes), func(fleet.Node) string { return "" })
 	return r
 }

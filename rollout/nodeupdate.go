@@ -31,7 +31,8 @@ func (a *planner) recordReports() (moved bool) {
 		if state == t.State || !t.State.CanTransitionTo(state) {
 			continue
 		}
-		if t.Rollback && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling || !free.takeForRollback(n)) {
+		if t.Rollback && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling ||
+			!free.takeForRollback(n)) {
 			continue // it may have been serving all along, so it needs a slot
 		}
 		t.State, t.Reason = state, reason
@@ -94,7 +95,8 @@ func (a *planner) grantLease(t *fleet.NodeUpdate) {
 
 // isOverdue reports whether a node update should have reported progress by now.
 func (a *planner) isOverdue(t fleet.NodeUpdate, n fleet.Node) bool {
-	elapsed, timeout := a.now.Sub(later(t.Since, a.LeaderSince)), leaseDuration+leaseGrace+time.Duration(a.next.Policy.Probation)*time.Second
+	elapsed, timeout := a.now.Sub(later(t.Since, a.LeaderSince)), leaseDuration+leaseGrace+
+		time.Duration(a.next.Policy.Probation)*time.Second
 	timeout = cmp.Or(a.kind.reportTimeout, timeout)
 	if !a.kind.takesNodeOffline() {
 		return n.Observed.State == fleet.NodeDown || elapsed > timeout
@@ -241,7 +243,8 @@ func (a *planner) slots() slots {
 		}
 		size[n.Spec.Region]++
 		h := n.Observed.Supervisor
-		if s.out[n.ID] || n.Observed.State != fleet.NodeUp || !n.Observed.Serving || h != nil && (h.State == fleet.SupervisorSwitching || h.State == fleet.SupervisorProbation) {
+		if s.out[n.ID] || n.Observed.State != fleet.NodeUp || !n.Observed.Serving ||
+			h != nil && (h.State == fleet.SupervisorSwitching || h.State == fleet.SupervisorProbation) {
 			s.out[n.ID] = true
 			s.free[n.Spec.Region]--
 		}
@@ -302,7 +305,9 @@ func MaxUnavailable(p fleet.RolloutPolicy, n int) int {
 func (a *planner) cancelUnstarted() {
 	for i := range a.next.NodeUpdates {
 		t := &a.next.NodeUpdates[i]
-		unused := t.State == fleet.NodeUpdateAssigned || t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.Rollback && a.now.After(t.LeaseExpires.Add(leaseGrace)) && !hasStarted(*t, a.nodes[t.Node])
+		unused := t.State == fleet.NodeUpdateAssigned ||
+			t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.Rollback &&
+			a.now.After(t.LeaseExpires.Add(leaseGrace)) && !hasStarted(*t, a.nodes[t.Node])
 		if unused && a.steps > 0 {
 			t.State = fleet.NodeUpdateWaiting
 			a.steps--
@@ -341,14 +346,17 @@ func (a *planner) stepRollback() {
 			}
 		}
 	}
-	lost := slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.Rollback && t.State == fleet.NodeUpdateLost })
+	lost := slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool {
+		return t.Rollback && t.State == fleet.NodeUpdateLost
+	})
 	switch {
 	case len(updated) > 0 && a.next.RollbackTo == nil:
 		a.transition(fleet.NodeRolloutStuck, fleet.CauseNoRollbackTarget, "there is no other stable release to roll back to")
 	case a.grantRollbackLeases(updated) || moving:
 	case (len(updated) > 0 || lost) && a.now.Sub(last) < time.Duration(a.next.Policy.HoldTimeout)*time.Second:
 	case len(updated) > 0 || lost || failed > 0:
-		a.transition(fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete, "not every node rolled back to "+a.next.RollbackTo.String())
+		a.transition(fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete,
+			"not every node rolled back to "+a.next.RollbackTo.String())
 	default:
 		a.transition(fleet.NodeRolloutRolledBack, a.next.Cause, a.next.Detail)
 	}
@@ -357,10 +365,13 @@ func (a *planner) stepRollback() {
 // grantRollbackLeases renews expired rollback leases and grants new ones to the updates indexed by updated. It reports
 // whether it granted any.
 func (a *planner) grantRollbackLeases(updated []int) bool {
-	slices.SortStableFunc(updated, func(i, j int) int { return a.next.NodeUpdates[j].Since.Compare(a.next.NodeUpdates[i].Since) })
+	slices.SortStableFunc(updated, func(i, j int) int {
+		return a.next.NodeUpdates[j].Since.Compare(a.next.NodeUpdates[i].Since)
+	})
 	free, leased := a.rollbackSlots(), false
 	for i := range a.next.NodeUpdates {
-		if t := &a.next.NodeUpdates[i]; t.Rollback && t.State == fleet.NodeUpdateLeased && a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases && a.steps > 0 {
+		if t := &a.next.NodeUpdates[i]; t.Rollback && t.State == fleet.NodeUpdateLeased &&
+			a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases && a.steps > 0 {
 			a.grantLease(t)
 			leased = true
 		}

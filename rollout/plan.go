@@ -73,11 +73,13 @@ func (q Request) Plan() Plan {
 	p.NodeUpdates, p.Waves = assignWaves(q.Policy, nodes, func(n fleet.Node) string { return kind.currentVersion(q, n) })
 	for _, n := range nodes {
 		if !kind.UsesManifest() && MaxUnavailable(q.Policy, regions[n.Spec.Region]) == 0 {
-			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only node in region %s: allow the outage or add a node", n.ID, n.Spec.Region))
+			p.Blockers = append(p.Blockers,
+				fmt.Sprintf("node %s is the only node in region %s: allow the outage or add a node", n.ID, n.Spec.Region))
 		}
 	}
 	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return q.Policy.Waves[0].Matches(n.Spec) }) {
-		p.Blockers = append(p.Blockers, "no node matches the regions and labels of the canary wave: label a node or change the policy")
+		p.Blockers = append(p.Blockers,
+			"no node matches the regions and labels of the canary wave: label a node or change the policy")
 	}
 	if len(nodes) == 0 {
 		p.Blockers = append(p.Blockers, "no node is eligible")
@@ -175,7 +177,9 @@ func (q Request) sortNodes(nodes []fleet.Node) {
 
 // assignWaves assigns nodes to waves in order. from returns a node's current version. Empty waves are omitted, so small
 // groups have fewer waves.
-func assignWaves(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (updates []fleet.NodeUpdate, waves []fleet.WaveSpec) {
+func assignWaves(
+	p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string,
+) (updates []fleet.NodeUpdate, waves []fleet.WaveSpec) {
 	taken := make([]bool, len(nodes))
 	for _, w := range p.Waves {
 		until, before := cmp.Or(w.Nodes, (len(nodes)*w.Percent+99)/100), len(updates)
@@ -187,7 +191,9 @@ func assignWaves(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node
 				continue
 			}
 			taken[i] = true
-			updates = append(updates, fleet.NodeUpdate{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.NodeUpdateWaiting})
+			updates = append(updates, fleet.NodeUpdate{
+				Node: n.ID, Wave: len(waves), From: from(n), State: fleet.NodeUpdateWaiting,
+			})
 		}
 		if len(updates) > before {
 			waves = append(waves, w)
@@ -247,7 +253,9 @@ func CheckPromotion(v State, r fleet.ListedRelease, ring int) error {
 		case slices.Contains(v.Updates(g.Name).Stable, r):
 			return nil
 		default:
-			err = fleet.NewError(fleet.ErrConflict, "version", "no rollout of %s has succeeded in ring %d: run 'fleetctl rollout start %s --group %s' first", r, ring, r.Version, g.Name)
+			err = fleet.NewError(fleet.ErrConflict, "version",
+				"no rollout of %s has succeeded in ring %d: run 'fleetctl rollout start %s --group %s' first", r, ring,
+				r.Version, g.Name)
 		}
 	}
 	return err

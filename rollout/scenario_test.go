@@ -77,7 +77,8 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 			sizes = append(sizes, number(t, a))
 		}
 		policy := fleet.DefaultRolloutPolicy()
-		s.simulation, s.start, s.hang, s.bad = newSimulation(policy, sizes...), noon, map[fleet.NodeID]bool{}, map[fleet.NodeID]bool{}
+		s.simulation, s.start, s.hang, s.bad = newSimulation(policy, sizes...), noon, map[fleet.NodeID]bool{},
+			map[fleet.NodeID]bool{}
 	case "plan":
 		return describe(s.plan())
 	case "patches":
@@ -87,7 +88,8 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	case "emergency":
 		s.rollout.Policy, s.rollout.Emergency = s.rollout.Policy.ForEmergency(), true
 	case "window": // OWNER FROM_HOUR TO_HOUR
-		s.rollout.Policy.Windows = append(s.rollout.Policy.Windows, fleet.Window{Owner: fleet.Party(args[0]), From: 60 * number(t, args[1]), To: 60 * number(t, args[2])})
+		s.rollout.Policy.Windows = append(s.rollout.Policy.Windows,
+			fleet.Window{Owner: fleet.Party(args[0]), From: 60 * number(t, args[1]), To: 60 * number(t, args[2])})
 	case "label":
 		s.node(node()).Spec.Labels = fleet.NodeLabels{"tier": args[1]}
 	case "canary-of": // TIER
@@ -151,22 +153,28 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		}
 		s.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Party(args[0]), Reason: "an incident", Expires: s.now.Add(d)}}
 	case "pin": // VERSION
-		s.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Client, Reason: "pinned", Except: args[0], Expires: s.now.Add(time.Hour)}}
+		s.freezes = []fleet.Freeze{
+			{ID: "f1", Owner: fleet.Client, Reason: "pinned", Except: args[0], Expires: s.now.Add(time.Hour)},
+		}
 	case "failing": // FAULTS per 10,000 recent requests on each node
 		s.recent = fleet.HealthMetrics{Requests: 10_000, Faults: uint64(number(t, args[0]))}
 	case "traffic": // PROFILE of the updated workers
 		s.updated = map[string]fleet.HealthMetrics{
 			"healthy": healthy, "none": {},
-			"errors":        {Requests: 10_000, Errors: 110, InternalErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
+			"errors": {
+				Requests: 10_000, Errors: 110, InternalErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency,
+			},
 			"blocksnothing": {Requests: 10_000, Errors: 10, CPU: 10, Latency: healthy.Latency},
 			"blocksall":     {Requests: 10_000, Errors: 10, Blocked: 9_000, CPU: 10, Latency: healthy.Latency},
-			"slow":          {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 0, 0, 0, 0, 0, 9_000, 1_000}},
-			"memory":        healthy.Add(fleet.HealthMetrics{Memory: 1 << 30}),
-			"goroutines":    healthy.Add(fleet.HealthMetrics{Goroutines: 20_000}),
-			"findsall":      healthy.Add(fleet.HealthMetrics{Detected: 9_000}),
-			"handshakes":    healthy.Add(fleet.HealthMetrics{TLSFailures: 2_000}),
-			"tail":          healthy.Add(fleet.HealthMetrics{Latency: []uint64{11: 500}}),
-			"cpu":           {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 30, Latency: healthy.Latency},
+			"slow": {
+				Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 0, 0, 0, 0, 0, 9_000, 1_000},
+			},
+			"memory":     healthy.Add(fleet.HealthMetrics{Memory: 1 << 30}),
+			"goroutines": healthy.Add(fleet.HealthMetrics{Goroutines: 20_000}),
+			"findsall":   healthy.Add(fleet.HealthMetrics{Detected: 9_000}),
+			"handshakes": healthy.Add(fleet.HealthMetrics{TLSFailures: 2_000}),
+			"tail":       healthy.Add(fleet.HealthMetrics{Latency: []uint64{11: 500}}),
+			"cpu":        {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 30, Latency: healthy.Latency},
 		}[args[0]]
 	default:
 		waves := 0

@@ -40,12 +40,16 @@ type simulation struct {
 var (
 	newRelease = fleet.ListedRelease{Version: "1.1.0", Digest: fleet.DigestOf([]byte("1.1.0"))}
 	oldRelease = fleet.ListedRelease{Version: "1.0.0", Digest: fleet.DigestOf([]byte("1.0.0"))}
-	healthy    = fleet.HealthMetrics{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500, Latency: []uint64{0, 0, 0, 9_900, 100}}
+	healthy    = fleet.HealthMetrics{
+		Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500,
+		Latency: []uint64{0, 0, 0, 9_900, 100},
+	}
 )
 
 func newSimulation(policy fleet.RolloutPolicy, regions ...int) *simulation {
 	w := &simulation{
-		now: noon, leaderSince: noon, index: 100, group: fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}},
+		now: noon, leaderSince: noon, index: 100,
+		group:       fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}},
 		assignments: map[fleet.NodeID]fleet.Assignment{}, runs: map[fleet.NodeID]string{}, crashed: map[fleet.NodeID]bool{},
 		stable: oldRelease, listed: newRelease.Digest, updated: healthy, baseline: healthy,
 	}
@@ -54,17 +58,29 @@ func newSimulation(policy fleet.RolloutPolicy, regions ...int) *simulation {
 			id := fleet.NodeID(fmt.Sprintf("n%d", len(w.nodes)+1))
 			w.nodes = append(w.nodes, fleet.Node{
 				ID: id, Spec: fleet.NodeSpec{Group: "default", Region: fleet.RegionName(fmt.Sprintf("r%d", r+1))},
-				Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", Release: oldRelease.Version}},
+				Observed: fleet.NodeObserved{
+					State: fleet.NodeUp, Serving: true,
+					Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", Release: oldRelease.Version},
+				},
 			})
 			w.runs[id] = oldRelease.Version
 		}
 	}
-	w.rollout = fleet.NodeRollout{ID: "ro1", Group: "default", To: newRelease, Policy: policy, RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutDraft, Since: noon}}
+	w.rollout = fleet.NodeRollout{
+		ID: "ro1", Group: "default", To: newRelease, Policy: policy,
+		RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutDraft, Since: noon},
+	}
 	return w
 }
 
 func (w *simulation) request() rollout.Request {
-	q := rollout.Request{Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy, Seed: "seed", Release: fleet.NodeRelease{Version: newRelease.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}}}
+	q := rollout.Request{
+		Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy,
+		Seed: "seed", Release: fleet.NodeRelease{
+			Version: newRelease.Version, UpgradesFrom: []string{"1.0.*"},
+			Binaries: map[string]fleet.Binaries{"linux/amd64": {}},
+		},
+	}
 	if w.rollout.To.Kind == fleet.ReleaseOSPatch {
 		q.Patch = &fleet.PatchPlan{Name: w.rollout.To.Version, OS: "debian 12"}
 	}
@@ -87,7 +103,10 @@ func (w *simulation) plan() rollout.Plan {
 }
 
 func (w *simulation) snapshot() rollout.Snapshot {
-	s := rollout.Snapshot{Rollout: w.rollout, Group: w.group, Nodes: w.nodes, Freezes: w.freezes, Listed: w.listed, Stable: w.stable, LeaderSince: w.leaderSince, Observations: map[fleet.NodeID]rollout.Observation{}}
+	s := rollout.Snapshot{
+		Rollout: w.rollout, Group: w.group, Nodes: w.nodes, Freezes: w.freezes, Listed: w.listed, Stable: w.stable,
+		LeaderSince: w.leaderSince, Observations: map[fleet.NodeID]rollout.Observation{},
+	}
 	for _, n := range w.nodes {
 		if !w.unreachable && n.Observed.State == fleet.NodeUp {
 			w.lastReport = w.now
@@ -96,7 +115,9 @@ func (w *simulation) snapshot() rollout.Snapshot {
 		if w.runs[n.ID] == newRelease.Version {
 			v = w.updated
 		}
-		s.Observations[n.ID] = rollout.Observation{LastReport: w.lastReport, Total: v, SinceWave: v, Recent: w.recent, Restarted: w.crashed[n.ID]}
+		s.Observations[n.ID] = rollout.Observation{
+			LastReport: w.lastReport, Total: v, SinceWave: v, Recent: w.recent, Restarted: w.crashed[n.ID],
+		}
 	}
 	return s
 }
@@ -177,12 +198,14 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 	back, started := map[fleet.RegionName]int{}, map[fleet.RegionName]bool{}
 	for i, t := range w.rollout.NodeUpdates {
 		n := w.node(t.Node)
-		serves, hasStarted, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
+		serves, hasStarted, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving,
+			n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
 		switch old := before.NodeUpdates[i]; {
 		case !t.HoldsSlot():
 		case !t.Rollback:
 			out[r]++
-		case t.State == fleet.NodeUpdateLost && hasStarted && !serves, t.State != fleet.NodeUpdateLost && (hasStarted || serves):
+		case t.State == fleet.NodeUpdateLost && hasStarted && !serves, t.State != fleet.NodeUpdateLost &&
+			(hasStarted || serves):
 			back[r]++
 			started[r] = started[r] || serves && (!old.HoldsSlot() || old.State == fleet.NodeUpdateLost)
 		}
@@ -203,7 +226,9 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 			fail("node %s of wave %d updates in wave %d", t.Node, t.Wave, w.rollout.Wave)
 		}
 		for wave := range t.Wave {
-			passed := slices.ContainsFunc(w.rollout.Verdicts, func(v fleet.Verdict) bool { return v.Wave == wave && v.Result == fleet.Pass })
+			passed := slices.ContainsFunc(w.rollout.Verdicts, func(v fleet.Verdict) bool {
+				return v.Wave == wave && v.Result == fleet.Pass
+			})
 			if hasStarted && !passed && w.rollout.Promoted <= wave {
 				fail("node %s updates before the gate of wave %d", t.Node, wave)
 			}
@@ -216,7 +241,8 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 		}
 	}
 	for _, o := range assignments {
-		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCanceled) && w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
+		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCanceled) &&
+			w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
 			fail("rollout is %s, but node %s is assigned %s", w.rollout.State, o.Node, o.Step)
 		}
 		if w.rollout.State == fleet.NodeRolloutRollingBack && o.Step == fleet.StepSwitch && o.Release != w.stable.Version {
@@ -259,7 +285,8 @@ func (w *simulation) stepNode(id fleet.NodeID, fail bool) bool {
 	case h.State == fleet.SupervisorProbation && fail:
 		h.State, h.Reason, w.runs[id] = fleet.SupervisorReverted, "it crashes", h.Release
 	case h.State == fleet.SupervisorCommitted && fail && o.Release == newRelease.Version:
-		h.State, h.Reason, w.runs[id], h.Release = fleet.SupervisorReverted, "it crashes", oldRelease.Version, oldRelease.Version
+		h.State, h.Reason, w.runs[id], h.Release = fleet.SupervisorReverted, "it crashes", oldRelease.Version,
+			oldRelease.Version
 	case h.State == fleet.SupervisorProbation:
 		h.State, h.Release = fleet.SupervisorCommitted, o.Release
 	default:
@@ -339,7 +366,11 @@ func (w *simulation) key(step time.Duration) string {
 	var nodeKeys []nodeKey
 	for _, t := range w.rollout.NodeUpdates {
 		n, o := w.node(t.Node), w.assignments[t.Node]
-		k := nodeKey{t.Wave, t.State, t.Rollback, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
+		k := nodeKey{
+			t.Wave, t.State, t.Rollback, 0, 0, t.LeaseCount, n.Observed.Supervisor.State,
+			n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node],
+			o.Step, o.Release,
+		}
 		if t.HoldsSlot() {
 			k.Since, k.Lease = ago(t.Since), ago(t.LeaseExpires)
 		}
@@ -355,7 +386,10 @@ func (w *simulation) key(step time.Duration) string {
 		passed = append(passed, fmt.Sprint(v.Wave, v.Result))
 	}
 	slices.SortFunc(passed, cmp.Compare[string])
-	b, err := json.Marshal([]any{nodeKeys, r.State, r.Cause, r.Wave, since, ago(r.BakeUntil), ago(r.ClearSince), ago(r.StalledSince), r.Promoted, r.Epoch, passed, w.updated.Errors, w.unreachable, len(w.freezes), w.crashed, r.Baseline.Requests > 0})
+	b, err := json.Marshal([]any{
+		nodeKeys, r.State, r.Cause, r.Wave, since, ago(r.BakeUntil), ago(r.ClearSince), ago(r.StalledSince), r.Promoted,
+		r.Epoch, passed, w.updated.Errors, w.unreachable, len(w.freezes), w.crashed, r.Baseline.Requests > 0,
+	})
 	if err != nil {
 		panic(err)
 	}

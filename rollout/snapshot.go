@@ -53,7 +53,8 @@ func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet
 	for _, o := range v.NodeRollouts() {
 		// A pending rollout blocks only later rollouts of the same kind. A binary release may be waiting on a pin that
 		// other kinds pass.
-		if o.SharesLane(r) && o.ID != r.ID && o.IsBusy() && (!o.State.IsPending() || r.State.IsPending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
+		if o.SharesLane(r) && o.ID != r.ID && o.IsBusy() && (!o.State.IsPending() ||
+			r.State.IsPending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true
 		}
 	}
@@ -104,7 +105,8 @@ func implicitFreezes(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	}
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
-		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failureStates, o.State) && o.Cause != fleet.CauseHoldTimeout && o.Cause != fleet.CauseOperator
+		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failureStates, o.State) &&
+			o.Cause != fleet.CauseHoldTimeout && o.Cause != fleet.CauseOperator
 		stuck := o.SharesLane(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue
@@ -118,11 +120,15 @@ func implicitFreezes(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	return all
 }
 
-var failureStates = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed}
+var failureStates = []fleet.NodeRolloutState{
+	fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck,
+	fleet.NodeRolloutFailed,
+}
 
 // commonFrom returns the release that all nodes ran before the rollout, or "" if they differ.
 func commonFrom(r fleet.NodeRollout) string {
-	if len(r.NodeUpdates) == 0 || slices.ContainsFunc(r.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.From != r.NodeUpdates[0].From }) {
+	if len(r.NodeUpdates) == 0 ||
+		slices.ContainsFunc(r.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.From != r.NodeUpdates[0].From }) {
 		return ""
 	}
 	return r.NodeUpdates[0].From

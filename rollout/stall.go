@@ -14,7 +14,8 @@ const maxNamed = 3
 
 // WaitReason returns why no node is updating, or "" if a node is updating or about to.
 func (s Snapshot) WaitReason(now time.Time) string {
-	if reason := s.BlockedReason(now); reason != "" || s.Rollout.State != fleet.NodeRolloutActive || !s.Rollout.BakeUntil.IsZero() {
+	if reason := s.BlockedReason(now); reason != "" || s.Rollout.State != fleet.NodeRolloutActive ||
+		!s.Rollout.BakeUntil.IsZero() {
 		return reason
 	}
 	return s.newPlanner(now).stallReason()
@@ -39,7 +40,9 @@ func (a *planner) trackStall(since time.Time) {
 func (a *planner) stallReason() string {
 	var blocked, slow *fleet.NodeUpdate
 	free, pending := a.slots(), false
-	isFirst := !slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.Wave == a.next.Wave && t.State == fleet.NodeUpdateCommitted })
+	isFirst := !slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool {
+		return t.Wave == a.next.Wave && t.State == fleet.NodeUpdateCommitted
+	})
 	lost := slices.IndexFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.State == fleet.NodeUpdateLost })
 	for i, t := range a.next.NodeUpdates {
 		if t.HoldsSlot() && t.State != fleet.NodeUpdateLost {
@@ -60,7 +63,8 @@ func (a *planner) stallReason() string {
 		case !free.take(a.nodes[t.Node]):
 			blocked = &a.next.NodeUpdates[i]
 		case isFirst && lost >= 0:
-			return fmt.Sprintf("the first node of a wave updates alone, and lost node %s still holds its slot", a.next.NodeUpdates[lost].Node)
+			return fmt.Sprintf("the first node of a wave updates alone, and lost node %s still holds its slot",
+				a.next.NodeUpdates[lost].Node)
 		default:
 			return ""
 		}
@@ -72,7 +76,8 @@ func (a *planner) stallReason() string {
 		return ""
 	}
 	if slow != nil {
-		return fmt.Sprintf("node %s has been downloading the release since %s: check its supervisor log or cordon it", slow.Node, slow.Since.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("node %s has been downloading the release since %s: check its supervisor log or cordon it",
+			slow.Node, slow.Since.UTC().Format(time.RFC3339))
 	}
 	return "none of the wave's nodes is up and eligible"
 }
@@ -96,5 +101,7 @@ func (a *planner) noSlotReason(n fleet.Node, s slots) string {
 	if more := len(out) - maxNamed; more > 0 {
 		out = append(out[:maxNamed], fmt.Sprintf("%d more", more))
 	}
-	return fmt.Sprintf("node %s cannot update while nodes in region %s are unavailable: %s (region size %d, maximum unavailable %d)", n.ID, n.Spec.Region, strings.Join(out, ", "), size, MaxUnavailable(a.next.Policy, size))
+	return fmt.Sprintf(
+		"node %s cannot update while nodes in region %s are unavailable: %s (region size %d, maximum unavailable %d)",
+		n.ID, n.Spec.Region, strings.Join(out, ", "), size, MaxUnavailable(a.next.Policy, size))
 }

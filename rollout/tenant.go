@@ -81,19 +81,24 @@ func (g Group) Advance(now time.Time) (steps []fleet.RolloutStep, wait time.Dura
 	canary := g.pickCanary()
 	wait = canaryTimeout
 	var running, waiting []fleet.TenantRollout
-	for _, c := range slices.SortedFunc(slices.Values(g.Changes), func(a, b fleet.TenantRollout) int { return cmp.Compare(a.Tenant, b.Tenant) }) {
+	for _, c := range slices.SortedFunc(slices.Values(g.Changes), func(a, b fleet.TenantRollout) int {
+		return cmp.Compare(a.Tenant, b.Tenant)
+	}) {
 		switch {
 		case c.Quarantine != nil || c.State == fleet.RolloutStopped:
 		case g.Bake == 0:
 			steps = append(steps, newStep(c, fleet.RolloutLive, ""))
 		case c.State == fleet.RolloutWaiting && canary.ID != "" && g.RequiredFormats[c.Tenant] > canary.Observed.Format:
-			if s := newStep(c, fleet.RolloutWaiting, fmt.Sprintf("it uses settings that the nodes do not support: upgrade them to release %s or later", g.Release)); s.Reason != c.Reason {
+			if s := newStep(c, fleet.RolloutWaiting,
+				fmt.Sprintf("it uses settings that the nodes do not support: upgrade them to release %s or later",
+					g.Release)); s.Reason != c.Reason {
 				steps = append(steps, s)
 			}
 		case c.State == fleet.RolloutWaiting:
 			waiting = append(waiting, c)
 		case c.Node != canary.ID:
-			steps = append(steps, newStep(c, fleet.RolloutWaiting, fmt.Sprintf("canary node %s is unavailable or no longer eligible", c.Node)))
+			steps = append(steps,
+				newStep(c, fleet.RolloutWaiting, fmt.Sprintf("canary node %s is unavailable or no longer eligible", c.Node)))
 		default:
 			s, retryIn := g.evaluateChange(c, now)
 			if s.To == "" {
@@ -166,20 +171,27 @@ func (g Group) evaluateChange(c fleet.TenantRollout, now time.Time) (s fleet.Rol
 	case e.Rejection != "":
 		return newStep(c, fleet.RolloutStopped, fmt.Sprintf("node %s rejected it: %s", c.Node, e.Rejection)), 0
 	case e.Panics > 0:
-		return stopForEngineFault(c, fmt.Sprintf("%d requests panicked on node %s while it ran the change", e.Panics, c.Node)), 0
+		return stopForEngineFault(c, fmt.Sprintf("%d requests panicked on node %s while it ran the change",
+			e.Panics, c.Node)), 0
 	case e.Restarted && c.Isolated:
-		return stopForEngineFault(c, fmt.Sprintf("the worker on node %s exited twice while running the change, the second time in isolation", c.Node)), 0
+		return stopForEngineFault(c,
+			fmt.Sprintf("the worker on node %s exited twice while running the change, the second time in isolation",
+				c.Node)), 0
 	case e.Restarted:
-		s = newStep(c, fleet.RolloutWaiting, fmt.Sprintf("the worker on node %s exited while running the change: retrying in isolation", c.Node))
+		s = newStep(c, fleet.RolloutWaiting,
+			fmt.Sprintf("the worker on node %s exited while running the change: retrying in isolation", c.Node))
 		s.Isolated = true
 		return s, 0
 	case g.gate(e).Result == fleet.Fail:
-		return newStep(c, fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change (baseline %.0f %%)", e.During.Errors, e.During.Requests, c.Node, 100*g.gate(e).Baseline)), 0
+		return newStep(c,
+			fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change (baseline %.0f %%)",
+				e.During.Errors, e.During.Requests, c.Node, 100*g.gate(e).Baseline)), 0
 	case e.LockedOut >= minLockedOut && e.Last.Sub(e.From) >= lockoutDuration:
 		return newStep(c, fleet.RolloutStopped, fmt.Sprintf(lockedOutFormat, e.BlockedHost, c.Node, e.LockedOut)), 0
 	case e.From.IsZero():
 		if retryIn = c.Since.Add(canaryTimeout).Sub(now); retryIn <= 0 {
-			return newStep(c, fleet.RolloutWaiting, fmt.Sprintf("node %s did not load it within %s", c.Node, canaryTimeout)), 0
+			return newStep(c, fleet.RolloutWaiting,
+				fmt.Sprintf("node %s did not load it within %s", c.Node, canaryTimeout)), 0
 		}
 		return s, retryIn
 	case e.LockedOut > 1 && e.Last.Sub(e.From) < canaryTimeout: // wait for more clients before deciding

@@ -96,51 +96,234 @@ func TestGroupAdvance(t *testing.T) {
 		group rollout.Group
 		want  string
 	}{
-		{"starts changes concurrently", rollout.Group{Nodes: two, Changes: []fleet.TenantRollout{waiting("b", 0), waiting("a", 0)}}, "a waiting→canary n1; b waiting→canary n1"},
-		{"keeps the previous canary", rollout.Group{Nodes: two, Canary: "n2", Changes: []fleet.TenantRollout{waiting("a", 0)}}, "a waiting→canary n2"},
-		{"starts beside a running change", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), waiting("b", 0)}, Evidence: seen{"a": clean(1)}}, "b waiting→canary n1"},
-		{"single node", rollout.Group{Nodes: two[:1], Changes: []fleet.TenantRollout{waiting("a", 0)}}, "a waiting→canary n2"},
-		{"prefers the newest bundle format", rollout.Group{Nodes: []fleet.Node{node("n1", nil), nodeWithFormat(2, "n3"), nodeWithFormat(2, "n2"), nodeWithFormat(1, "n0")}, Canary: "n1", Changes: []fleet.TenantRollout{waiting("a", 0)}, RequiredFormats: map[fleet.TenantID]int{"a": 2}}, "a waiting→canary n2"},
-		{"waits if all nodes are too old", rollout.Group{Nodes: []fleet.Node{nodeWithFormat(1, "n1")}, Changes: []fleet.TenantRollout{waiting("a", 0), waiting("b", 0)}, RequiredFormats: map[fleet.TenantID]int{"a": 2}, Release: "1.4.0"}, "a waiting→waiting : " + tooOld + "; b waiting→canary n1"},
-		{"reports too-old nodes once", rollout.Group{Nodes: []fleet.Node{nodeWithFormat(1, "n1")}, Changes: []fleet.TenantRollout{withReason(waiting("a", 0), tooOld)}, RequiredFormats: map[fleet.TenantID]int{"a": 2}, Release: "1.4.0"}, ""},
-		{"starts after a node is upgraded", rollout.Group{Nodes: []fleet.Node{nodeWithFormat(1, "n1"), nodeWithFormat(2, "n2")}, Changes: []fleet.TenantRollout{withReason(waiting("a", 0), tooOld)}, RequiredFormats: map[fleet.TenantID]int{"a": 2}}, "a waiting→canary n2"},
+		{
+			"starts changes concurrently",
+			rollout.Group{Nodes: two, Changes: []fleet.TenantRollout{waiting("b", 0), waiting("a", 0)}},
+			"a waiting→canary n1; b waiting→canary n1",
+		},
+		{
+			"keeps the previous canary",
+			rollout.Group{Nodes: two, Canary: "n2", Changes: []fleet.TenantRollout{waiting("a", 0)}},
+			"a waiting→canary n2",
+		},
+		{
+			"starts beside a running change",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), waiting("b", 0)},
+				Evidence: seen{"a": clean(1)},
+			},
+			"b waiting→canary n1",
+		},
+		{
+			"single node",
+			rollout.Group{Nodes: two[:1], Changes: []fleet.TenantRollout{waiting("a", 0)}},
+			"a waiting→canary n2",
+		},
+		{
+			"prefers the newest bundle format",
+			rollout.Group{
+				Nodes: []fleet.Node{
+					node("n1", nil), nodeWithFormat(2, "n3"), nodeWithFormat(2, "n2"), nodeWithFormat(1, "n0"),
+				}, Canary: "n1", Changes: []fleet.TenantRollout{waiting("a", 0)},
+				RequiredFormats: map[fleet.TenantID]int{"a": 2},
+			},
+			"a waiting→canary n2",
+		},
+		{
+			"waits if all nodes are too old",
+			rollout.Group{
+				Nodes:           []fleet.Node{nodeWithFormat(1, "n1")},
+				Changes:         []fleet.TenantRollout{waiting("a", 0), waiting("b", 0)},
+				RequiredFormats: map[fleet.TenantID]int{"a": 2}, Release: "1.4.0",
+			},
+			"a waiting→waiting : " + tooOld + "; b waiting→canary n1",
+		},
+		{
+			"reports too-old nodes once", rollout.Group{
+				Nodes:           []fleet.Node{nodeWithFormat(1, "n1")},
+				Changes:         []fleet.TenantRollout{withReason(waiting("a", 0), tooOld)},
+				RequiredFormats: map[fleet.TenantID]int{"a": 2}, Release: "1.4.0",
+			}, "",
+		},
+		{
+			"starts after a node is upgraded",
+			rollout.Group{
+				Nodes:           []fleet.Node{nodeWithFormat(1, "n1"), nodeWithFormat(2, "n2")},
+				Changes:         []fleet.TenantRollout{withReason(waiting("a", 0), tooOld)},
+				RequiredFormats: map[fleet.TenantID]int{"a": 2},
+			},
+			"a waiting→canary n2",
+		},
 		{"waits without an eligible node", rollout.Group{Nodes: []fleet.Node{
-			node("n1", func(n *fleet.Node) { n.Observed.State = fleet.NodeDown }), node("n2", func(n *fleet.Node) { n.Observed.Serving = false }),
-			node("n3", func(n *fleet.Node) { n.Spec.Cordoned = true }), node("n4", func(n *fleet.Node) { n.Lock = &fleet.NodeLock{} }),
+			node("n1", func(n *fleet.Node) { n.Observed.State = fleet.NodeDown }),
+			node("n2", func(n *fleet.Node) { n.Observed.Serving = false }),
+			node("n3", func(n *fleet.Node) { n.Spec.Cordoned = true }),
+			node("n4", func(n *fleet.Node) { n.Lock = &fleet.NodeLock{} }),
 			node("n5", func(n *fleet.Node) { n.Observed.Manifests = []fleet.ManifestReport{{Reason: "disk full"}} }),
 		}, Changes: []fleet.TenantRollout{waiting("a", 100)}}, ""},
-		{"promotes after a clean bake", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": clean(3)}}, "a canary→live n1"},
-		{"waits for the bake", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": clean(2)}}, ""},
-		{"waits without recent reports", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 20)}, Evidence: seen{"a": with(clean(20), func(e *rollout.Evidence) { e.Last = e.From })}}, ""},
-		{"waits until the canary loads it", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 20)}}, ""},
-		{"requeues on load timeout", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 30)}}, "a canary→waiting n1: node n1 did not load it within 30s"},
-		{"requeues if the canary is unavailable", rollout.Group{Nodes: two[:1], Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1)}, Evidence: seen{"a": clean(3)}}, "a canary→waiting n1: canary node n1 is unavailable or no longer eligible"},
-		{"stops on rejection", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), canary("b", 4)}, Evidence: seen{"a": {Rejection: "rule r1: bad"}, "b": clean(3)}}, "a canary→stopped n1: node n1 rejected it: rule r1: bad; b canary→live n1"},
-		{"stops on a panic", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": with(clean(3), func(e *rollout.Evidence) { e.Panics = 1 })}}, "a canary→stopped n1: 1 requests panicked on node n1 while it ran the change"},
-		{"stops on new errors", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": with(clean(1), func(e *rollout.Evidence) {
-			e.Before, e.During = rollout.Traffic{Requests: 1000, Errors: 10}, rollout.Traffic{Requests: 50, Errors: 10}
-		})}}, "a canary→stopped n1: 10 of 50 requests failed on node n1 since the change (baseline 1 %)"},
-		{"ignores existing errors", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": with(clean(3), func(e *rollout.Evidence) {
-			e.Before, e.During = rollout.Traffic{Requests: 1000, Errors: 300}, rollout.Traffic{Requests: 50, Errors: 20}
-		})}}, "a canary→live n1"},
-		{"ignores a few errors", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": with(clean(3), func(e *rollout.Evidence) { e.During = rollout.Traffic{Requests: 4, Errors: 4} })}}, "a canary→live n1"},
-		{"stops on lockout", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 11)}, Evidence: seen{"a": lockedOut(10, 5)}}, "a canary→stopped n1: no client can reach www.example.com anymore: node n1 blocked previously " +
-			"clean requests from 5 clients. If this is intended, first detect them (fleetctl detector add . " +
-			"--type custom --experimental), then block them once every node has that rule"},
-		{"waits for the lockout duration", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 10)}, Evidence: seen{"a": lockedOut(9, 500)}}, ""},
-		{"waits if a few clients are locked out", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 30)}, Evidence: seen{"a": lockedOut(29, 2)}}, ""},
-		{"promotes a small lockout after the timeout", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 31)}, Evidence: seen{"a": lockedOut(30, 4)}}, "a canary→live n1"},
-		{"ignores one locked-out client", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": lockedOut(3, 1)}}, "a canary→live n1"},
-		{"isolates after a restart", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), canary("b", 1)}, Evidence: seen{"a": {Restarted: true}, "b": {Restarted: true}}}, "a canary→waiting n1 isolated: the worker on node n1 exited while running the change: retrying in " +
-			"isolation; b canary→waiting n1 isolated: the worker on node n1 exited while running the change: " +
-			"retrying in isolation"},
-		{"stops after a restart in isolation", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{isolated(canary("a", 1)), isolated(waiting("b", 1))}, Evidence: seen{"a": {Restarted: true}}}, "a canary→stopped n1: the worker on node n1 exited twice while running the change, the second time " +
-			"in isolation; b waiting→canary n1 isolated"},
-		{"starts one isolated change", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{isolated(waiting("a", 1)), isolated(waiting("b", 1)), waiting("c", 1)}}, "a waiting→canary n1 isolated"},
-		{"isolated change waits for running changes", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), isolated(waiting("b", 1))}, Evidence: seen{"a": clean(1)}}, ""},
-		{"isolated changes do not starve others", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{isolated(waiting("a", 9)), waiting("b", 7), waiting("c", 0)}}, "b waiting→canary n1; c waiting→canary n1"},
-		{"waits for a running isolated change", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{isolated(canary("a", 1)), waiting("b", 9)}, Evidence: seen{"a": clean(1)}}, ""},
-		{"skips quarantined and stopped changes", rollout.Group{Nodes: two, Changes: []fleet.TenantRollout{quarantined, stopped}}, ""},
+		{
+			"promotes after a clean bake", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": clean(3)},
+			}, "a canary→live n1",
+		},
+		{
+			"waits for the bake", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Evidence: seen{"a": clean(2)},
+			}, "",
+		},
+		{
+			"waits without recent reports", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 20)},
+				Evidence: seen{"a": with(clean(20), func(e *rollout.Evidence) { e.Last = e.From })},
+			}, "",
+		},
+		{
+			"waits until the canary loads it",
+			rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 20)}},
+			"",
+		},
+		{
+			"requeues on load timeout",
+			rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 30)}},
+			"a canary→waiting n1: node n1 did not load it within 30s",
+		},
+		{
+			"requeues if the canary is unavailable",
+			rollout.Group{
+				Nodes: two[:1], Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1)}, Evidence: seen{"a": clean(3)},
+			},
+			"a canary→waiting n1: canary node n1 is unavailable or no longer eligible",
+		},
+		{
+			"stops on rejection", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), canary("b", 4)},
+				Evidence: seen{"a": {Rejection: "rule r1: bad"}, "b": clean(3)},
+			}, "a canary→stopped n1: node n1 rejected it: rule r1: bad; b canary→live n1",
+		},
+		{
+			"stops on a panic", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)},
+				Evidence: seen{"a": with(clean(3), func(e *rollout.Evidence) { e.Panics = 1 })},
+			}, "a canary→stopped n1: 1 requests panicked on node n1 while it ran the change",
+		},
+		{
+			"stops on new errors",
+			rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a",
+				4)}, Evidence: seen{"a": with(clean(1), func(e *rollout.Evidence) {
+				e.Before, e.During = rollout.Traffic{Requests: 1000, Errors: 10}, rollout.Traffic{Requests: 50, Errors: 10}
+			})}},
+			"a canary→stopped n1: 10 of 50 requests failed on node n1 since the change (baseline 1 %)",
+		},
+		{
+			"ignores existing errors",
+			rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a",
+				4)}, Evidence: seen{"a": with(clean(3), func(e *rollout.Evidence) {
+				e.Before, e.During = rollout.Traffic{Requests: 1000, Errors: 300}, rollout.Traffic{Requests: 50, Errors: 20}
+			})}},
+			"a canary→live n1",
+		},
+		{
+			"ignores a few errors", rollout.Group{
+				Nodes: two, Canary: "n1",
+				Changes: []fleet.TenantRollout{canary("a", 4)},
+				Evidence: seen{
+					"a": with(clean(3), func(e *rollout.Evidence) { e.During = rollout.Traffic{Requests: 4, Errors: 4} }),
+				},
+			}, "a canary→live n1",
+		},
+		{
+			"stops on lockout", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 11)},
+				Evidence: seen{"a": lockedOut(10, 5)},
+			}, "a canary→stopped n1: no client can reach www.example.com anymore: node n1 blocked previously " +
+				"clean requests from 5 clients. If this is intended, first detect them (fleetctl detector add . " +
+				"--type custom --experimental), then block them once every node has that rule",
+		},
+		{
+			"waits for the lockout duration",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 10)},
+				Evidence: seen{"a": lockedOut(9, 500)},
+			},
+			"",
+		},
+		{
+			"waits if a few clients are locked out",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 30)},
+				Evidence: seen{"a": lockedOut(29, 2)},
+			},
+			"",
+		},
+		{
+			"promotes a small lockout after the timeout",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 31)},
+				Evidence: seen{"a": lockedOut(30, 4)},
+			},
+			"a canary→live n1",
+		},
+		{
+			"ignores one locked-out client",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)},
+				Evidence: seen{"a": lockedOut(3, 1)},
+			},
+			"a canary→live n1",
+		},
+		{
+			"isolates after a restart", rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), canary("b", 1)},
+				Evidence: seen{"a": {Restarted: true}, "b": {Restarted: true}},
+			}, "a canary→waiting n1 isolated: the worker on node n1 exited while running the change: retrying in " +
+				"isolation; b canary→waiting n1 isolated: the worker on node n1 exited while running the change: " +
+				"retrying in isolation",
+		},
+		{
+			"stops after a restart in isolation",
+			rollout.Group{
+				Nodes: two, Canary: "n1",
+				Changes:  []fleet.TenantRollout{isolated(canary("a", 1)), isolated(waiting("b", 1))},
+				Evidence: seen{"a": {Restarted: true}},
+			},
+			"a canary→stopped n1: the worker on node n1 exited twice while running the change, the second time " +
+				"in isolation; b waiting→canary n1 isolated",
+		},
+		{
+			"starts one isolated change", rollout.Group{
+				Nodes: two, Canary: "n1",
+				Changes: []fleet.TenantRollout{isolated(waiting("a", 1)), isolated(waiting("b", 1)), waiting("c", 1)},
+			}, "a waiting→canary n1 isolated",
+		},
+		{
+			"isolated change waits for running changes",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 1), isolated(waiting("b", 1))},
+				Evidence: seen{"a": clean(1)},
+			},
+			"",
+		},
+		{
+			"isolated changes do not starve others",
+			rollout.Group{
+				Nodes: two, Canary: "n1",
+				Changes: []fleet.TenantRollout{isolated(waiting("a", 9)), waiting("b", 7), waiting("c", 0)},
+			},
+			"b waiting→canary n1; c waiting→canary n1",
+		},
+		{
+			"waits for a running isolated change",
+			rollout.Group{
+				Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{isolated(canary("a", 1)), waiting("b", 9)},
+				Evidence: seen{"a": clean(1)},
+			},
+			"",
+		},
+		{
+			"skips quarantined and stopped changes",
+			rollout.Group{Nodes: two, Changes: []fleet.TenantRollout{quarantined, stopped}},
+			"",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.group.Bake = bake
@@ -177,7 +360,9 @@ func TestGroupAdvance_PromotesOnlyGoodChanges(t *testing.T) {
 		now, pending := noon, len(g.Changes)
 		for ; now.Before(noon.Add(10*time.Minute)) && pending > 0; now = now.Add(time.Second) {
 			g.Evidence = map[fleet.TenantID]rollout.Evidence{}
-			crash := slices.ContainsFunc(g.Changes, func(c fleet.TenantRollout) bool { return c.State == fleet.RolloutCanary && crashes[c.Tenant] })
+			crash := slices.ContainsFunc(g.Changes, func(c fleet.TenantRollout) bool {
+				return c.State == fleet.RolloutCanary && crashes[c.Tenant]
+			})
 			for _, c := range g.Changes {
 				if c.State == fleet.RolloutCanary {
 					g.Evidence[c.Tenant] = rollout.Evidence{From: c.Since, Last: now, Restarted: crash}
@@ -189,7 +374,8 @@ func TestGroupAdvance_PromotesOnlyGoodChanges(t *testing.T) {
 			steps, _ := g.Advance(now)
 			for _, s := range steps {
 				i := slices.IndexFunc(g.Changes, func(c fleet.TenantRollout) bool { return c.Tenant == s.Tenant })
-				g.Changes[i].State, g.Changes[i].Node, g.Changes[i].Isolated, g.Changes[i].Since = s.To, s.Node, s.Isolated, now
+				g.Changes[i].State, g.Changes[i].Node, g.Changes[i].Isolated, g.Changes[i].Since = s.To,
+					s.Node, s.Isolated, now
 				ends := s.To == fleet.RolloutStopped || s.To == fleet.RolloutLive
 				if ends && (s.To == fleet.RolloutStopped) != (bad[s.Tenant] || crashes[s.Tenant]) {
 					t.Fatalf("seed %d: %s", seed, formatSteps([]fleet.RolloutStep{s}))

@@ -93,7 +93,9 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 	case !c.Token.IsPersonal():
 		return nil, server.PersonalTokenError("approved")
 	case !known:
-		return nil, fleet.NewError(fleet.ErrConflict, "approval", "this member does not support the operation %s: it may run an older version than the member that received the request", ap.Operation)
+		return nil, fleet.NewError(fleet.ErrConflict, "approval",
+			"this member does not support the operation %s: it may run an older version than the member that received the request",
+			ap.Operation)
 	}
 	if err := a.Authorize(op, server.Caller{Token: c.Token}, ""); err != nil {
 		return nil, err
@@ -128,7 +130,8 @@ func (a *API) executeApproved(ctx context.Context, op server.Operation, ap fleet
 		fallthrough
 	default:
 		failure = a.ServeApproved(ctx, ap, server.Caller{
-			Token: requester, Reason: ap.Reason, Source: approver.Source, RequestID: approver.RequestID, Approval: ap.ID, ApprovedBy: approver.Token.Owner,
+			Token: requester, Reason: ap.Reason, Source: approver.Source, RequestID: approver.RequestID,
+			Approval: ap.ID, ApprovedBy: approver.Token.Owner,
 		})
 	}
 	if now, err := a.approval(string(ap.ID)); failure == "" || err != nil || now.State != fleet.ApprovalApproved {

@@ -38,7 +38,11 @@ func (f *fixture) wantPending(a response) fleet.Approval {
 
 func TestApproval_Operations(t *testing.T) {
 	raw, _ := spec(t)
-	want := []string{"access-update", "cluster-member-remove", "kek-rotate", "operator-role-create", "operator-user-create", "operator-user-enable", "operator-user-update", "rollout-action", "rollout-policy-update", "rollout-start", "snapshot-restore"}
+	want := []string{
+		"access-update", "cluster-member-remove", "kek-rotate", "operator-role-create", "operator-user-create",
+		"operator-user-enable", "operator-user-update", "rollout-action", "rollout-policy-update", "rollout-start",
+		"snapshot-restore",
+	}
 	var got []string
 	_, d := spec(t)
 	for _, methods := range d.Paths {
@@ -83,7 +87,8 @@ func TestApproval_RequiresSecondUser(t *testing.T) {
 	}
 	var done fleet.Approval
 	f.at(1, bob).call("POST", path+"/approve", nil).want(200).into(&done)
-	if _, exists := f.members[0].state.Read().Member("m9"); exists || done.State != fleet.ApprovalExecuted || done.Approver != "bob" {
+	if _, exists := f.members[0].state.Read().Member("m9"); exists || done.State != fleet.ApprovalExecuted ||
+		done.Approver != "bob" {
 		t.Errorf("got %+v, want executed", done)
 	}
 	f.at(0, bob).call("POST", path+"/approve", nil).want(409)
@@ -104,8 +109,11 @@ func TestApproval_Predicates(t *testing.T) {
 	a := f.at(0, alice)
 	f.wantPending(a.call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}))
 	f.wantPending(a.call("POST", "/v1/users", apiv1.UserCreate{ID: "eve", Roles: []fleet.RoleName{"administrator"}}))
-	f.wantPending(a.call("POST", "/v1/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermApprovalsDecide}}))
-	rollout := apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: true}}
+	f.wantPending(a.call("POST", "/v1/roles",
+		apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermApprovalsDecide}}))
+	rollout := apiv1.RolloutStart{
+		RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: true},
+	}
 	f.wantPending(a.call("POST", "/v1/rollouts", rollout))
 	rollout.Emergency = false
 	a.call("POST", "/v1/rollouts", rollout).want(404) // not held, so the handler ran and found no release
@@ -149,7 +157,9 @@ func TestApproval_Rollouts(t *testing.T) {
 		f.supervisedNode(id, byte(i+1))
 	}
 	var r fleet.NodeRollout
-	a.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
+	a.call("POST", "/v1/rollouts", apiv1.RolloutStart{
+		RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"},
+	}).want(201).into(&r)
 	f.activate(r.ID)
 	actions := "/v1/rollouts/" + string(r.ID) + "/actions"
 	a.call("POST", actions, apiv1.RolloutAction{Action: "promote"}).want(200)
@@ -260,7 +270,8 @@ func TestApproval_RejectsSockPuppets(t *testing.T) {
 	// Alice requests a new administrator and Bob approves. The introducer then takes over the first token.
 	puppet := func(name string, by string) string {
 		t.Helper()
-		ap := f.wantPending(f.at(0, alice).call("POST", "/v1/users", apiv1.UserCreate{ID: name, Roles: []fleet.RoleName{"administrator"}}))
+		ap := f.wantPending(f.at(0, alice).call("POST", "/v1/users",
+			apiv1.UserCreate{ID: name, Roles: []fleet.RoleName{"administrator"}}))
 		f.at(0, bob).call("POST", "/v1/approvals/"+string(ap.ID)+"/approve", nil).want(200)
 		var first apiv1.TokenCreated
 		f.at(0, by).call("POST", "/v1/tokens", apiv1.TokenCreate{User: name}).want(201).into(&first)
@@ -286,7 +297,8 @@ func TestApproval_RejectsSockPuppets(t *testing.T) {
 		id := fleet.MemberID(fmt.Sprint("x", n))
 		f.propose(command.MemberPut{Member: fleet.Member{ID: id, API: "192.0.2.9:1"}})
 		ap := f.wantPending(f.at(0, test.requester).call("DELETE", "/v1/cluster/members/"+string(id), nil))
-		if got := f.at(0, test.approver).call("POST", "/v1/approvals/"+string(ap.ID)+"/approve", nil); got.status != test.status {
+		if got := f.at(0, test.approver).call("POST", "/v1/approvals/"+string(ap.ID)+"/approve",
+			nil); got.status != test.status {
 			t.Errorf("%s: got %d %s, want %d", name, got.status, got.body, test.status)
 		}
 		if _, exists := f.members[0].state.Read().Member(id); exists != (test.status == 403) {

@@ -77,10 +77,13 @@ type AuditQuery struct {
 func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[apiv1.Page[fleet.AuditEntry]], error) {
 	after, err := strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64)
 	if err != nil {
-		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page, or the sequence number of an entry", in.Cursor)
+		return nil, fleet.Invalid("query.cursor",
+			"%q is not a valid cursor: use the next value of the previous page, or the sequence number of an entry",
+			in.Cursor)
 	}
 	q := audit.Query{
-		Actor: in.Actor, Operation: in.Operation, Object: in.Object, RequestID: in.RequestID, Since: in.Since, Until: in.Until,
+		Actor: in.Actor, Operation: in.Operation, Object: in.Object, RequestID: in.RequestID, Since: in.Since,
+		Until: in.Until,
 		After: after, Newest: in.Newest, Limit: in.Limit,
 	}
 	if q.Tenant, err = tenantFilter(ctx, in.Tenant); err != nil {
@@ -105,7 +108,8 @@ func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[apiv1.Page[f
 func tenantFilter(ctx context.Context, requested string) (fleet.TenantID, error) {
 	own := server.CallerOf(ctx).Token.Tenant
 	if own != "" && requested != "" && fleet.TenantID(requested) != own {
-		return "", fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", requested)
+		return "", fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it",
+			requested)
 	}
 	return orDefault(own, fleet.TenantID(requested)), nil
 }
@@ -133,7 +137,9 @@ func (a *API) auditExport(ctx context.Context, in *AuditExportQuery) (*BytesOutp
 	if err != nil {
 		return nil, err
 	}
-	b, err := a.o.Audit.Export(ctx, audit.Export{Tenant: tenant, From: in.From, Until: in.To, Sign: a.o.Keys.SignAudit, Now: a.o.Now().UTC()})
+	b, err := a.o.Audit.Export(ctx, audit.Export{
+		Tenant: tenant, From: in.From, Until: in.To, Sign: a.o.Keys.SignAudit, Now: a.o.Now().UTC(),
+	})
 	return &BytesOutput{ContentType: typeNDJSON, Body: b}, err
 }
 
@@ -145,7 +151,8 @@ func (a *API) auditKey(context.Context, *ReadQuery) (*Body[apiv1.AuditKey], erro
 	}
 	sum := sha256.Sum256(c.AuditKey)
 	return &Body[apiv1.AuditKey]{Body: apiv1.AuditKey{
-		Cluster: c.ID, PEM: string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})), Fingerprint: hex.EncodeToString(sum[:]),
+		Cluster: c.ID, PEM: string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})),
+		Fingerprint: hex.EncodeToString(sum[:]),
 	}}, nil
 }
 

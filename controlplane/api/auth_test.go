@@ -38,7 +38,9 @@ func enrollmentWithCSR(t *testing.T, token, csr string) fleet.EnrollRequest {
 	t.Helper()
 	_, hpke, err := keyring.NewHPKEKey()
 	must(t, err)
-	return fleet.EnrollRequest{Token: token, CSR: csr, HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now().UTC()}
+	return fleet.EnrollRequest{
+		Token: token, CSR: csr, HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now().UTC(),
+	}
 }
 
 // node enrolls a node directly in the state.
@@ -46,7 +48,10 @@ func (f *fixture) node(id fleet.NodeID, last byte) {
 	f.t.Helper()
 	_, hpke, err := keyring.NewHPKEKey()
 	must(f.t, err)
-	tok := fleet.JoinToken{ID: fleet.TokenID("join-" + id), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: fleet.DefaultRegion, ExpiresAt: time.Now().Add(time.Minute)}
+	tok := fleet.JoinToken{
+		ID: fleet.TokenID("join-" + id), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: fleet.DefaultRegion,
+		ExpiresAt: time.Now().Add(time.Minute),
+	}
 	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: tok, Hash: make([]byte, fleet.HashBytes)}})
 	f.propose(command.NodeEnroll{
 		Token: tok.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, last})}},
@@ -71,8 +76,11 @@ func TestEnroll_Retry(t *testing.T) {
 	if responses[0].Node != responses[1].Node || responses[1].Certificate == "" {
 		t.Errorf("got node %s, then %s", responses[0].Node, responses[1].Node)
 	}
-	for name, r := range map[string]fleet.EnrollRequest{"another machine": other, "another HPKE key": stolen, "another name": renamed} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enroll", r); got.status != 403 || !strings.Contains(string(got.body), "was already used") {
+	for name, r := range map[string]fleet.EnrollRequest{
+		"another machine": other, "another HPKE key": stolen, "another name": renamed,
+	} {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", r); got.status != 403 ||
+			!strings.Contains(string(got.body), "was already used") {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
 	}
@@ -84,11 +92,13 @@ func TestEnroll_Retry(t *testing.T) {
 
 func TestForward_KeepsSourceAndID(t *testing.T) {
 	f := open(t, 2)
-	a := f.at(1, f.operator).with("X-Request-Id", strings.Repeat("a", 32)).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "red"}).want(201)
+	a := f.at(1, f.operator).with("X-Request-Id", strings.Repeat("a", 32)).call("POST", "/v1/tenants",
+		apiv1.TenantCreate{ID: "red"}).want(201)
 	entries := f.audit()
 	e := entries[len(entries)-1]
 	id := a.header.Get("X-Request-Id")
-	if e.Source != "127.0.0.1" || e.RequestID != id || id == strings.Repeat("a", 32) || !strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Vendor {
+	if e.Source != "127.0.0.1" || e.RequestID != id || id == strings.Repeat("a", 32) ||
+		!strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Vendor {
 		t.Errorf("entry %+v, request id %s", e, id)
 	}
 	for i, m := range f.members {
@@ -106,14 +116,17 @@ func spoofs() []http.Header {
 	var hs []http.Header
 	for _, identity := range []string{"node/n1", "member/m1", "member/m2", "node/", "token/x"} {
 		hs = append(hs, http.Header{
-			"Edgefleet-Forwarded-By": {"m2"}, "Edgefleet-Identity": {identity}, "Edgefleet-Source": {"198.51.100.7"}, "X-Request-Id": {strings.Repeat("f", 32)},
+			"Edgefleet-Forwarded-By": {"m2"}, "Edgefleet-Identity": {identity}, "Edgefleet-Source": {"198.51.100.7"},
+			"X-Request-Id": {strings.Repeat("f", 32)},
 		})
 	}
 	return append(hs,
 		http.Header{"Edgefleet-Identity": {"node/n1"}},
 		http.Header{"edgefleet-identity": {"node/n1"}, "Edgefleet-Forwarded-By": {"m1"}},
 		http.Header{"Edgefleet-Identity": {"", "node/n1"}, "Edgefleet-Forwarded-By": {"", "m1"}},
-		http.Header{"Connection": {"Edgefleet-Identity"}, "Edgefleet-Identity": {"node/n1"}, "Edgefleet-Forwarded-By": {"m1"}},
+		http.Header{
+			"Connection": {"Edgefleet-Identity"}, "Edgefleet-Identity": {"node/n1"}, "Edgefleet-Forwarded-By": {"m1"},
+		},
 	)
 }
 
@@ -135,7 +148,9 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 				}
 				return a
 			}
-			for who, a := range map[string]testClient{"anonymous": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator)} {
+			for who, a := range map[string]testClient{
+				"anonymous": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator),
+			} {
 				want := 403
 				if who == "anonymous" {
 					want = 401
@@ -149,7 +164,8 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 					{"POST", "/v1/cluster/announce", announce},
 				} {
 					if got := a.call(call.method, call.path, call.body); got.status != want {
-						t.Errorf("%s, %s: %s %s: got %d %s, want %d", name, who, call.method, call.path, got.status, got.body, want)
+						t.Errorf("%s, %s: %s %s: got %d %s, want %d", name, who, call.method, call.path,
+							got.status, got.body, want)
 					}
 				}
 			}
@@ -177,7 +193,8 @@ func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 	a.header = spoofs()[0]
 	a.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201)
 	for _, e := range f.audit()[before:] {
-		if e.Source != "127.0.0.1" || !strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Client || strings.HasPrefix(e.RequestID, "fff") {
+		if e.Source != "127.0.0.1" || !strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Client ||
+			strings.HasPrefix(e.RequestID, "fff") {
 			t.Errorf("the audit log trusted a spoofed header: %+v", e)
 		}
 	}
@@ -196,7 +213,8 @@ func drain(ch chan fleet.Report) {
 func TestForward_TrustsMembers(t *testing.T) {
 	f := open(t, 2)
 	f.node("n1", 1)
-	m2 := f.at(0, "", f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").with("Edgefleet-Source", "198.51.100.7").with("Edgefleet-Identity", "node/n1")
+	m2 := f.at(0, "", f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").with("Edgefleet-Source",
+		"198.51.100.7").with("Edgefleet-Identity", "node/n1")
 	m2.call("POST", "/v1/edge/poll", report("n1")).want(200)
 	m2.call("POST", "/v1/edge/poll", report("n2")).want(403)
 	// A forwarded request does not get the forwarding member's privileges.
@@ -208,7 +226,8 @@ func TestForward_TrustsMembers(t *testing.T) {
 		f.propose(command.MemberRetire{ID: "m2"})
 		m2.call("POST", "/v1/edge/poll", report("n1")).want(503)
 		// The original caller gets a retryable error, not a denial.
-		if got := f.at(0, f.operator, f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").call("GET", "/v1/tenants", nil).want(503); !strings.Contains(got.Detail, "try another member") {
+		if got := f.at(0, f.operator, f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").call("GET",
+			"/v1/tenants", nil).want(503); !strings.Contains(got.Detail, "try another member") {
 			t.Errorf("got %s", got.Detail)
 		}
 		f.at(0, "", f.memberCert("m2")).call("POST", "/v1/cluster/announce", f.members[1].record()).want(403)
@@ -219,7 +238,8 @@ func TestForward_SingleHop(t *testing.T) {
 	f := open(t, 2)
 	// Each member considers the other the leader.
 	f.lead("m1")
-	a := f.at(1, f.operator, f.memberCert("m1")).with("Edgefleet-Forwarded-By", "m1").call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503)
+	a := f.at(1, f.operator, f.memberCert("m1")).with("Edgefleet-Forwarded-By", "m1").call("POST", "/v1/tenants",
+		apiv1.TenantCreate{ID: "x"}).want(503)
 	if !strings.Contains(a.Detail, "is not the leader") {
 		t.Errorf("got %s", a.Detail)
 	}
@@ -240,21 +260,38 @@ func TestIdentify_Certificates(t *testing.T) {
 			node   fleet.NodeID
 			status int
 		}{
-			"node":                       {f.nodeCert("n2"), "n2", 200},
-			"revoked node":               {f.nodeCert("n1"), "n1", 403},
-			"unknown node":               {f.nodeCert("n3"), "n3", 403},
-			"node of another cluster":    {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n2", k, now) }), "n2", 401},
-			"node signed by member CA":   {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n2", k, now) }), "n2", 401},
-			"member":                     {f.memberCert("m1"), "n2", 403},
-			"member signed by node CA":   {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignMember("c-test", "m1", k, now) }), "n2", 401},
-			"no identity":                {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignServer([]string{"x"}, k, now) }), "n2", 0},
+			"node":         {f.nodeCert("n2"), "n2", 200},
+			"revoked node": {f.nodeCert("n1"), "n1", 403},
+			"unknown node": {f.nodeCert("n3"), "n3", 403},
+			"node of another cluster": {
+				sign(func(k crypto.PublicKey) ([]byte, error) {
+					return f.keys.NodeCA.SignNode("c-other", "n2", k, now)
+				}), "n2", 401,
+			},
+			"node signed by member CA": {
+				sign(func(k crypto.PublicKey) ([]byte, error) {
+					return f.keys.MemberCA.SignNode("c-test", "n2", k, now)
+				}), "n2", 401,
+			},
+			"member": {f.memberCert("m1"), "n2", 403},
+			"member signed by node CA": {
+				sign(func(k crypto.PublicKey) ([]byte, error) {
+					return f.keys.NodeCA.SignMember("c-test", "m1", k, now)
+				}), "n2", 401,
+			},
+			"no identity": {
+				sign(func(k crypto.PublicKey) ([]byte, error) {
+					return f.keys.NodeCA.SignServer([]string{"x"}, k, now)
+				}), "n2", 0,
+			},
 			"node reporting for another": {f.nodeCert("n2"), "n1", 403},
 		} {
 			t.Run(fmt.Sprintf("%s at m%d", name, i+1), func(t *testing.T) {
 				a := f.at(i, "", test.cert)
 				a.f = &fixture{t: t}
 				if test.status == 0 {
-					req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+a.addr+"/v1/openapi.json", nil)
+					req, err := http.NewRequestWithContext(t.Context(), http.MethodGet,
+						"https://"+a.addr+"/v1/openapi.json", nil)
 					must(t, err)
 					if res, err := a.http.Do(req); err == nil {
 						_ = res.Body.Close()
@@ -328,7 +365,9 @@ func TestNode_Lifecycle(t *testing.T) {
 
 	f.op().call("DELETE", "/v1/nodes/n1", nil).want(200)
 	for i := range f.members {
-		for _, call := range []struct{ method, path string }{{"POST", "/v1/edge/poll"}, {"GET", "/v1/edge/blobs/sha256:" + strings.Repeat("0", 64)}} {
+		for _, call := range []struct{ method, path string }{
+			{"POST", "/v1/edge/poll"}, {"GET", "/v1/edge/blobs/sha256:" + strings.Repeat("0", 64)},
+		} {
 			f.at(i, "", cert).call(call.method, call.path, json.RawMessage(`{}`)).want(403)
 		}
 	}
@@ -345,11 +384,13 @@ func checkBlobDownload(t *testing.T, f *fixture, cert tls.Certificate) {
 		t.Fatalf("blob: %v %q", whole.header, whole.body)
 	}
 	tail := node.with("Range", "bytes=7-").call("GET", path, nil).want(206)
-	if string(tail.body) != string(whole.body[7:]) || tail.header.Get("Content-Range") != fmt.Sprintf("bytes 7-%d/%d", len(whole.body)-1, len(whole.body)) {
+	if string(tail.body) != string(whole.body[7:]) || tail.header.Get("Content-Range") != fmt.Sprintf("bytes 7-%d/%d",
+		len(whole.body)-1, len(whole.body)) {
 		t.Errorf("tail: %v %q", tail.header, tail.body)
 	}
 	for _, r := range []string{fmt.Sprintf("bytes=%d-", len(whole.body)), "bytes=2147483647-"} {
-		if a := node.with("Range", r).call("GET", path, nil).want(416); a.header.Get("Content-Range") != fmt.Sprintf("bytes */%d", len(whole.body)) {
+		if a := node.with("Range", r).call("GET", path, nil).want(416); a.header.Get("Content-Range") != fmt.Sprintf(
+			"bytes */%d", len(whole.body)) {
 			t.Errorf("%s: %v", r, a.header)
 		}
 	}

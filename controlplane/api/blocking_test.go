@@ -70,17 +70,20 @@ func TestBlocking_WakesOnChange(t *testing.T) {
 			one := a.startBlocking(test.blocksAt, 1, "/v1/tenants/red"+test.query, first.index())
 			list := f.at(test.at, f.operator).startBlocking(test.blocksAt, 2, "/v1/tenants"+test.query, first.index())
 			f.rename("blue", "Blue")
-			if got := receive(t, "the list", list).want(200); !bytes.Contains(got.body, []byte(`"Blue"`)) || got.index() <= first.index() {
+			if got := receive(t, "the list", list).want(200); !bytes.Contains(got.body, []byte(`"Blue"`)) ||
+				got.index() <= first.index() {
 				t.Errorf("list: index %d after %d: %s", got.index(), first.index(), got.body)
 			}
 			f.rename("red", "Red")
 			got := receive(t, "the object", one).want(200)
 			if !bytes.Contains(got.body, []byte(`"Red"`)) || got.index() <= first.index() || got.header.Get("ETag") == "" {
-				t.Errorf("object: index %d after %d, ETag %q: %s", got.index(), first.index(), got.header.Get("ETag"), got.body)
+				t.Errorf("object: index %d after %d, ETag %q: %s", got.index(), first.index(),
+					got.header.Get("ETag"), got.body)
 			}
 			// An outdated index and index 0 return immediately.
 			for _, index := range []uint64{0, first.index()} {
-				if again := a.call("GET", fmt.Sprintf("/v1/tenants/red?index=%d&wait=5m", index), nil).want(200); !bytes.Contains(again.body, []byte(`"Red"`)) {
+				if again := a.call("GET", fmt.Sprintf("/v1/tenants/red?index=%d&wait=5m", index),
+					nil).want(200); !bytes.Contains(again.body, []byte(`"Red"`)) {
 					t.Errorf("after %d: %s", index, again.body)
 				}
 			}
@@ -103,7 +106,8 @@ func TestBlocking_Timeout(t *testing.T) {
 		f.rename("blue", fmt.Sprint("Blue ", i))
 	}
 	same := receive(t, "timeout", got).want(200)
-	if elapsed := time.Since(start); elapsed < 700*time.Millisecond || !bytes.Equal(same.body, first.body) || same.index() <= first.index() {
+	if elapsed := time.Since(start); elapsed < 700*time.Millisecond || !bytes.Equal(same.body, first.body) ||
+		same.index() <= first.index() {
 		t.Errorf("after %s: index %d after %d: %s", elapsed, same.index(), first.index(), same.body)
 	}
 }
@@ -180,7 +184,8 @@ func TestBlocking_Limits(t *testing.T) {
 	var another apiv1.TokenCreated // another token shares the tenant's limit
 	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}).want(201).into(&another)
 	f.at(0, another.Secret).call("GET", "/v1/tenants/red"+full, nil).want(429)
-	if got := f.at(0, red).call("GET", "/v1/tenants/red"+full, nil).want(429); got.header.Get("Retry-After") == "" || !strings.Contains(got.Detail, "this caller") {
+	if got := f.at(0, red).call("GET", "/v1/tenants/red"+full, nil).want(429); got.header.Get("Retry-After") == "" ||
+		!strings.Contains(got.Detail, "this caller") {
 		t.Errorf("got %s", got.body)
 	}
 	third := f.at(0, blue).startBlocking(0, 3, "/v1/tenants/blue?consistency=stale", at)
@@ -217,7 +222,10 @@ func TestBlocking_InvalidParameters(t *testing.T) {
 
 func TestBlocking_SupportedOperations(t *testing.T) {
 	_, d := spec(t)
-	cannot := []string{"audit-export", "audit-key", "backup-status", "cert-budget", "cluster-checks", "cluster-members", "dns-checks", "dns-zone", "whoami", "snapshot-save", "ruleset-history", "ruleset-at", "feed-export", "endpoint-list"}
+	cannot := []string{
+		"audit-export", "audit-key", "backup-status", "cert-budget", "cluster-checks", "cluster-members", "dns-checks",
+		"dns-zone", "whoami", "snapshot-save", "ruleset-history", "ruleset-at", "feed-export", "endpoint-list",
+	}
 	for path, methods := range d.Paths {
 		op, ok := methods["get"]
 		if !ok {
@@ -232,7 +240,11 @@ func TestBlocking_SupportedOperations(t *testing.T) {
 	}
 	f := open(t, 1)
 	f.tenant("red", "")
-	for _, path := range []string{"/v1/tenants", "/v1/nodes", "/v1/groups", "/v1/users", "/v1/roles", "/v1/access", "/v1/approvals", "/v1/drills", "/v1/regions", "/v1/audit", "/v1/tokens", "/v1/cluster/incarnations", "/v1/tenants/red/hosts", "/v1/tenants/red/rules"} {
+	for _, path := range []string{
+		"/v1/tenants", "/v1/nodes", "/v1/groups", "/v1/users", "/v1/roles", "/v1/access", "/v1/approvals", "/v1/drills",
+		"/v1/regions", "/v1/audit", "/v1/tokens", "/v1/cluster/incarnations", "/v1/tenants/red/hosts",
+		"/v1/tenants/red/rules",
+	} {
 		if got := f.op().call("GET", path+"?index=0&wait=1s", nil).want(200); got.index() == 0 {
 			t.Errorf("%s: index 0", path)
 		}

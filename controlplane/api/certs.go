@@ -116,7 +116,8 @@ func parseCertCursor(s string) (time.Time, fleet.HostName, error) {
 	end, host, ok := strings.Cut(s, ".")
 	seconds, err := strconv.ParseInt(end, 10, 64)
 	if !ok || err != nil || seconds < 0 {
-		return time.Time{}, "", fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page", s)
+		return time.Time{}, "", fleet.Invalid("query.cursor",
+			"%q is not a valid cursor: use the next value of the previous page", s)
 	}
 	return time.Unix(seconds, 0), fleet.HostName(host), nil
 }
@@ -134,7 +135,8 @@ func (a *API) newCertViewer(v *state.View) *certViewer {
 
 func (s *certViewer) view(c fleet.Certificate) apiv1.CertificateView {
 	v := apiv1.CertificateView{
-		Certificate: c, Source: orDefault(c.Source, "acme"), KeyType: issuance.KeyType([]byte(c.Chain)), Names: issuance.Names([]byte(c.Chain)),
+		Certificate: c, Source: orDefault(c.Source, "acme"), KeyType: issuance.KeyType([]byte(c.Chain)),
+		Names: issuance.Names([]byte(c.Chain)),
 	}
 	h, _ := s.state.Host(c.Host)
 	v.Verified = h.Observed.VerifiedGeneration == c.Generation
@@ -166,7 +168,8 @@ func (s *certViewer) count(h fleet.Host, c fleet.Certificate) (served, edges int
 	head, _ := s.state.Manifest(t.Spec.Group, fleet.ManifestCerts)
 	published := s.published(t, head.Root)[h.Name] >= c.Generation
 	for _, n := range s.state.NodesOf(t.Spec.Group) {
-		if n.Observed.State != fleet.NodeUp || !n.Observed.Serving || len(h.Spec.Regions) > 0 && !slices.Contains(h.Spec.Regions, n.Spec.Region) {
+		if n.Observed.State != fleet.NodeUp || !n.Observed.Serving ||
+			len(h.Spec.Regions) > 0 && !slices.Contains(h.Spec.Regions, n.Spec.Region) {
 			continue
 		}
 		edges++
@@ -207,7 +210,8 @@ func (a *API) certificate(p HostPath) (fleet.Host, fleet.Certificate, error) {
 	}
 	c, ok := a.view().Certificate(h.Name)
 	if !ok {
-		return h, c.Certificate, fleet.NewError(fleet.ErrNotFound, "certificate", "host %s has no certificate yet: %s", h.Name, h.Observed.Certificate.Message)
+		return h, c.Certificate, fleet.NewError(fleet.ErrNotFound, "certificate", "host %s has no certificate yet: %s",
+			h.Name, h.Observed.Certificate.Message)
 	}
 	return h, c.Certificate, nil
 }
@@ -238,7 +242,8 @@ func (a *API) certRenew(ctx context.Context, in *HostPath) (*Body[apiv1.Certific
 	if err != nil {
 		return nil, err
 	}
-	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRenew{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
+	return a.certView(propose[fleet.Certificate](ctx, a,
+		command.CertificateRenew{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
 }
 
 func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[apiv1.CertificateView], error) {
@@ -246,7 +251,8 @@ func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[apiv1.Certifi
 	if err != nil {
 		return nil, err
 	}
-	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRemove{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
+	return a.certView(propose[fleet.Certificate](ctx, a,
+		command.CertificateRemove{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
 }
 
 // CertRevokeInput is the request to revoke a certificate.
@@ -261,10 +267,13 @@ func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[apiv1.
 		return nil, err
 	}
 	if server.CallerOf(ctx).Reason == "" {
-		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name, server.HeaderReason)
+		return nil, fleet.Invalid("reason",
+			"revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name,
+			server.HeaderReason)
 	}
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRevoke{
-		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation, Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Immediate,
+		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation,
+		Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Immediate,
 	}))
 }
 
@@ -295,10 +304,12 @@ func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[apiv1.
 		if err != nil {
 			return fleet.Certificate{}, err
 		}
-		return propose[fleet.Certificate](ctx, a, command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: encrypted, Certificate: fleet.Certificate{
-			Host: h.Name, Tenant: h.Tenant, Generation: generation, Chain: u.Chain, SPKI: u.SPKI, Serial: u.Serial, Issuer: u.Issuer,
-			NotBefore: u.NotBefore.UTC(), NotAfter: u.NotAfter.UTC(), Source: fleet.SourceUploaded,
-		}}})
+		return propose[fleet.Certificate](ctx, a,
+			command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: encrypted, Certificate: fleet.Certificate{
+				Host: h.Name, Tenant: h.Tenant, Generation: generation, Chain: u.Chain, SPKI: u.SPKI, Serial: u.Serial,
+				Issuer:    u.Issuer,
+				NotBefore: u.NotBefore.UTC(), NotAfter: u.NotAfter.UTC(), Source: fleet.SourceUploaded,
+			}}})
 	}))
 }
 

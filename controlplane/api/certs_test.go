@@ -34,8 +34,15 @@ func newUploadCert(t *testing.T, host string, lifetime time.Duration) (chain str
 	must(t, err)
 	key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
-	root := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "root"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(9999 * time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
-	leaf := &x509.Certificate{SerialNumber: big.NewInt(time.Now().UnixNano()), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(lifetime), DNSNames: []string{host}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+	root := &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "root"}, NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().Add(9999 * time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	leaf := &x509.Certificate{
+		SerialNumber: big.NewInt(time.Now().UnixNano()), NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().Add(lifetime), DNSNames: []string{host},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
 	chain = signed(leaf, root, key, rootKey) + signed(root, root, rootKey, rootKey)
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	must(t, err)
@@ -49,7 +56,10 @@ func keyForms(t *testing.T, key *ecdsa.PrivateKey) [][]byte {
 	must(t, err)
 	scalar, err := key.Bytes()
 	must(t, err)
-	return [][]byte{scalar, []byte(base64.StdEncoding.EncodeToString(scalar)), []byte(base64.StdEncoding.EncodeToString(pkcs8)[20:80]), fmt.Appendf(nil, "%x", scalar), []byte("PRIVATE KEY")}
+	return [][]byte{
+		scalar, []byte(base64.StdEncoding.EncodeToString(scalar)),
+		[]byte(base64.StdEncoding.EncodeToString(pkcs8)[20:80]), fmt.Appendf(nil, "%x", scalar), []byte("PRIVATE KEY"),
+	}
 }
 
 const certPath = "/v1/tenants/acme/hosts/www.acme.example/certificate"
@@ -68,7 +78,8 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	f.op().call("GET", certPath, nil).want(200).into(&c)
-	if c.KeyType != "ECDSA P-256" || !slices.Equal(c.Names, []string{"www.acme.example"}) || c.Order != nil || strings.Count(c.Chain, "BEGIN CERTIFICATE") != 1 || !c.RenewAt.IsZero() {
+	if c.KeyType != "ECDSA P-256" || !slices.Equal(c.Names, []string{"www.acme.example"}) || c.Order != nil ||
+		strings.Count(c.Chain, "BEGIN CERTIFICATE") != 1 || !c.RenewAt.IsZero() {
 		t.Errorf("%+v", c)
 	}
 	rec, _ := f.members[1].state.Read().Certificate("www.acme.example")
@@ -81,12 +92,17 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 	// A rejected upload changes nothing and does not echo the key.
 	before := len(f.audit())
 	for want, bad := range map[string]apiv1.CertificateUpload{
-		"does not belong":    {Certificate: chain, Key: func() string { _, _, k := newUploadCert(t, "x.example.com", time.Hour); return k }()},
-		"no certificate":     {Key: keyPEM},
-		"no private key":     {Certificate: chain},
-		"not for www.acme.e": {Certificate: func() string { c, _, k := newUploadCert(t, "x.example.com", time.Hour); return c + k }()},
+		"does not belong": {
+			Certificate: chain, Key: func() string { _, _, k := newUploadCert(t, "x.example.com", time.Hour); return k }(),
+		},
+		"no certificate": {Key: keyPEM},
+		"no private key": {Certificate: chain},
+		"not for www.acme.e": {
+			Certificate: func() string { c, _, k := newUploadCert(t, "x.example.com", time.Hour); return c + k }(),
+		},
 	} {
-		if got := f.op().call("POST", certPath, bad).want(422); !strings.Contains(string(got.body), want) || strings.Contains(string(got.body), keyPEM[40:80]) {
+		if got := f.op().call("POST", certPath, bad).want(422); !strings.Contains(string(got.body), want) ||
+			strings.Contains(string(got.body), keyPEM[40:80]) {
 			t.Errorf("%s, want %q", got.body, want)
 		}
 	}
@@ -102,7 +118,8 @@ func TestCertUpload_EncryptsKeyAndRemoves(t *testing.T) {
 	}
 	f.op().call("POST", certPath+"/remove", nil).want(409)
 	audit := f.audit()
-	if last := audit[len(audit)-1]; last.Operation != "certificate_remove" || last.Object != "certificate/www.acme.example" || last.Tenant != "acme" {
+	if last := audit[len(audit)-1]; last.Operation != "certificate_remove" ||
+		last.Object != "certificate/www.acme.example" || last.Tenant != "acme" {
 		t.Errorf("%+v", last)
 	}
 }
@@ -131,9 +148,13 @@ func TestCertList_OrdersByExpiry(t *testing.T) {
 	acme, beta := f.tenant("acme", fleet.SecurityEdge), f.tenant("beta", fleet.SecurityEdge)
 	for i, of := range []fleet.TenantID{"acme", "acme", "beta", "acme"} {
 		name := fmt.Sprintf("h%d.%s.example", i, of)
-		f.propose(command.HostPut{Put: command.Put{Create: true}, Name: fleet.HostName(name), Tenant: of, Label: fmt.Sprintf("l%d", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
+		f.propose(command.HostPut{
+			Put: command.Put{Create: true}, Name: fleet.HostName(name), Tenant: of, Label: fmt.Sprintf("l%d", i),
+			Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+		})
 		chain, _, key := newUploadCert(t, name, time.Duration(40-10*i)*24*time.Hour)
-		f.op().call("POST", "/v1/tenants/"+string(of)+"/hosts/"+name+"/certificate", apiv1.CertificateUpload{Certificate: chain, Key: key}).want(200)
+		f.op().call("POST", "/v1/tenants/"+string(of)+"/hosts/"+name+"/certificate",
+			apiv1.CertificateUpload{Certificate: chain, Key: key}).want(200)
 	}
 	names := func(as testClient, query string) (out []string) {
 		for next := ""; ; {
@@ -175,7 +196,8 @@ func TestCert_RenewAndRevoke(t *testing.T) {
 	f.order()
 	chain, _, _ := newUploadCert(t, "www.acme.example", 90*24*time.Hour)
 	f.propose(command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{
-		Host: "www.acme.example", Tenant: "acme", Generation: 1, SPKI: "spki", Serial: "a1", Chain: chain, NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour),
+		Host: "www.acme.example", Tenant: "acme", Generation: 1, SPKI: "spki", Serial: "a1", Chain: chain,
+		NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour),
 	}}})
 	var c apiv1.CertificateView
 	f.op().with("Edgefleet-Reason", "wrong chain").call("POST", certPath+"/renew", nil).want(200).into(&c)
@@ -183,8 +205,10 @@ func TestCert_RenewAndRevoke(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	f.op().call("POST", certPath+"/revoke", apiv1.CertificateRevoke{}).want(422)
-	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke", apiv1.CertificateRevoke{Immediate: true}).want(200).into(&c)
-	if len(c.Revocations) != 1 || c.Revocations[0].Reason != fleet.RevokeKeyCompromise || c.Revocations[0].State != fleet.RevocationWaiting || c.Revoke != fleet.RevokeKeyCompromise {
+	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke",
+		apiv1.CertificateRevoke{Immediate: true}).want(200).into(&c)
+	if len(c.Revocations) != 1 || c.Revocations[0].Reason != fleet.RevokeKeyCompromise ||
+		c.Revocations[0].State != fleet.RevocationWaiting || c.Revoke != fleet.RevokeKeyCompromise {
 		t.Errorf("%+v", c)
 	}
 	audit := f.audit()
@@ -214,7 +238,9 @@ func TestHost_CertificatePolicy(t *testing.T) {
 		t.Error("the pending order was not canceled")
 	}
 	var h apiv1.HostView
-	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate": "uploaded"}).want(201).into(&h)
+	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{
+		"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate": "uploaded",
+	}).want(201).into(&h)
 	if h.Spec.Certificate != fleet.CertificateUploaded {
 		t.Errorf("%+v", h.Spec)
 	}
@@ -228,10 +254,13 @@ func (f *fixture) afterIssuance(of fleet.TenantID, host fleet.HostName, caller t
 		before, _ := f.members[0].state.Read().Certificate(host)
 		chain, _, _ := newUploadCert(f.t, string(host), 90*24*time.Hour)
 		f.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
-			Order: fleet.Order{ID: "ordered", Host: host, Tenant: of, Generation: before.Generation + 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki",
+			Order: fleet.Order{
+				ID: "ordered", Host: host, Tenant: of, Generation: before.Generation + 1, State: fleet.OrderQueued,
+			}, Key: sealed, SPKI: "spki",
 		}})
 		f.propose(command.CertificateCommit{Order: "ordered", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{
-			Host: host, Tenant: of, Generation: before.Generation + 1, SPKI: "spki", Serial: "a1", Chain: chain, NotBefore: time.Now(), NotAfter: time.Now().Add(time.Hour),
+			Host: host, Tenant: of, Generation: before.Generation + 1, SPKI: "spki", Serial: "a1", Chain: chain,
+			NotBefore: time.Now(), NotAfter: time.Now().Add(time.Hour),
 		}}})
 		return caller
 	}

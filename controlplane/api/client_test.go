@@ -30,7 +30,10 @@ func (f *fixture) at(i int, token string, cert ...tls.Certificate) testClient {
 	}
 	tr := &http.Transport{TLSClientConfig: f.tls(clientCert), ForceAttemptHTTP2: true}
 	f.t.Cleanup(tr.CloseIdleConnections)
-	return testClient{f: f, addr: f.members[i].addr, token: token, http: &http.Client{Transport: tr, Timeout: testTimeout}, header: http.Header{}}
+	return testClient{
+		f: f, addr: f.members[i].addr, token: token, http: &http.Client{Transport: tr, Timeout: testTimeout},
+		header: http.Header{},
+	}
 }
 
 // op returns an operator client for the first member.
@@ -120,7 +123,8 @@ func (a *response) checkProblem(what string) {
 		a.t.Errorf("%s: %d without Retry-After", what, a.status)
 	}
 	if p.Type != "urn:edgefleet:problem:"+p.Kind || p.Title == "" || p.Status != a.status || p.Detail == "" || p.Kind == "" ||
-		p.RequestID == "" || len(p.TraceID) != 32 || p.RequestID != a.header.Get("X-Request-Id") || len(a.header.Values("X-Request-Id")) != 1 {
+		p.RequestID == "" || len(p.TraceID) != 32 || p.RequestID != a.header.Get("X-Request-Id") ||
+		len(a.header.Values("X-Request-Id")) != 1 {
 		a.t.Errorf("%s: incomplete problem %s (X-Request-Id %v)", what, a.body, a.header.Values("X-Request-Id"))
 	}
 }

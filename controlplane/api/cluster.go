@@ -92,7 +92,9 @@ func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[apiv1.
 	rec, _ := v.Cluster()
 	term, index := a.o.Consensus.Status()
 	leader, _ := a.o.Consensus.Leader()
-	s := apiv1.ClusterStatus{Cluster: rec.Cluster, Member: a.o.Member, Leader: leader, Term: term, Index: index, Applied: v.Index()}
+	s := apiv1.ClusterStatus{
+		Cluster: rec.Cluster, Member: a.o.Member, Leader: leader, Term: term, Index: index, Applied: v.Index(),
+	}
 	s.Format, s.OlderMembers = command.CommonFormat(v.Members())
 	members, err := a.memberStatus(v.Members(), leader)
 	if err != nil {
@@ -149,12 +151,14 @@ func (a *API) joinTokenCreate(ctx context.Context, in *Input[apiv1.JoinTokenCrea
 		t.Region = in.Body.Region
 	}
 	if t.Kind == fleet.JoinNode {
-		prefix, t.Group, t.Region = nodeTokenPrefix, orDefault(in.Body.Group, fleet.DefaultGroup), orDefault(in.Body.Region, fleet.DefaultRegion)
+		prefix, t.Group, t.Region = nodeTokenPrefix, orDefault(in.Body.Group, fleet.DefaultGroup),
+			orDefault(in.Body.Region, fleet.DefaultRegion)
 		if err := a.authorizeGroup(ctx, fleet.DutyOperating, t.Group); err != nil {
 			return nil, err
 		}
 	}
-	created, err := propose[fleet.JoinToken](ctx, a, command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: t, Hash: hash}})
+	created, err := propose[fleet.JoinToken](ctx, a,
+		command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: t, Hash: hash}})
 	if err != nil {
 		return nil, err
 	}
@@ -180,23 +184,28 @@ func (a *API) checkJoinToken(token, prefix string, kind fleet.JoinKind, source s
 		rec, ok := a.view().JoinToken(fleet.TokenID(parts[1]))
 		if server.SecretMatches(rec.Hash, parts[2]) && ok && rec.Kind == kind {
 			if rec.UsedBy != "" {
-				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s was already used: a token admits one %s; ask an operator for a new one", rec.ID, kind)
+				return rec, fleet.NewError(fleet.ErrDenied, "token",
+					"join token %s was already used: a token admits one %s; ask an operator for a new one", rec.ID, kind)
 			}
 			if !a.o.Now().Before(rec.ExpiresAt) {
-				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s expired: ask an operator for a new one", rec.ID)
+				return rec, fleet.NewError(fleet.ErrDenied, "token",
+					"join token %s expired: ask an operator for a new one", rec.ID)
 			}
 			return rec, nil
 		}
 	}
 	a.CountAuthFailure(source)
-	return fleet.JoinTokenRecord{}, fleet.NewError(fleet.ErrUnauthenticated, "token", "the join token is not a %s join token of this cluster: ask an operator for a new one", kind)
+	return fleet.JoinTokenRecord{}, fleet.NewError(fleet.ErrUnauthenticated, "token",
+		"the join token is not a %s join token of this cluster: ask an operator for a new one", kind)
 }
 
 // checkClock rejects a joining node or member with excessive clock skew, which would invalidate its certificates and
 // event times.
 func (a *API) checkClock(sent time.Time) error {
 	if skew := a.o.Now().Sub(sent); skew.Abs() > fleet.MaxClockSkew {
-		return fleet.Invalid("sent", "the joining machine's clock is off by %s (limit %s): synchronize it with NTP and try again", skew.Round(time.Second), fleet.MaxClockSkew)
+		return fleet.Invalid("sent",
+			"the joining machine's clock is off by %s (limit %s): synchronize it with NTP and try again",
+			skew.Round(time.Second), fleet.MaxClockSkew)
 	}
 	return nil
 }
@@ -216,13 +225,17 @@ func (a *API) memberJoin(ctx context.Context, in *Input[apiv1.MemberJoin]) (*Bod
 	m := in.Body.Member
 	m.Join = rec.ID
 	if format, _ := command.CommonFormat(a.view().Members()); m.Format < format {
-		return nil, fleet.NewError(fleet.ErrConflict, "format", "member %s supports log format %d, but the cluster uses %d: install the release that the other members run", m.ID, m.Format, format)
+		return nil, fleet.NewError(fleet.ErrConflict, "format",
+			"member %s supports log format %d, but the cluster uses %d: install the release that the other members run",
+			m.ID, m.Format, format)
 	}
 	if err := checkMember(m); err != nil {
 		return nil, err
 	}
 	if rec.Region != "" && m.Region != rec.Region {
-		return nil, fleet.Invalid("region", "the join token is for region %s: set 'region: %s' in the configuration of member %s, or request a token without a region", rec.Region, rec.Region, m.ID)
+		return nil, fleet.Invalid("region",
+			"the join token is for region %s: set 'region: %s' in the configuration of member %s, or request a token "+
+				"without a region", rec.Region, rec.Region, m.ID)
 	}
 	pub, err := mtls.ParseCSR([]byte(in.Body.CSR))
 	if err != nil {
@@ -264,7 +277,8 @@ func (a *API) removeStaleVoter(ctx context.Context, id fleet.MemberID) error {
 	}
 	return a.o.Consensus.Remove(ctx, id, func() error {
 		if _, taken := a.view().Member(id); taken {
-			return fleet.NewError(fleet.ErrConflict, "member", "member ID %s is taken: choose another, or remove that member if it is permanently gone", id)
+			return fleet.NewError(fleet.ErrConflict, "member",
+				"member ID %s is taken: choose another, or remove that member if it is permanently gone", id)
 		}
 		return nil
 	})
@@ -279,7 +293,9 @@ func checkMember(m fleet.Member) error {
 			return err
 		}
 	}
-	for field, addr := range map[string]string{"raft": m.Raft, "api": m.API, "nats": m.NATS, "nats_route": m.NATSRoute, "dns": m.DNS} {
+	for field, addr := range map[string]string{
+		"raft": m.Raft, "api": m.API, "nats": m.NATS, "nats_route": m.NATSRoute, "dns": m.DNS,
+	} {
 		if host, port, err := net.SplitHostPort(addr); err != nil || host == "" || port == "" || port == "0" {
 			return fleet.Invalid(field, "%q is not a host:port that other members can reach: set advertise", addr)
 		}
@@ -320,7 +336,8 @@ func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Bod
 }
 
 func removedError(id fleet.MemberID) error {
-	return fleet.NewError(fleet.ErrDenied, "id", "member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id)
+	return fleet.NewError(fleet.ErrDenied, "id",
+		"member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id)
 }
 
 // IDPath identifies an object by ID.
@@ -382,7 +399,8 @@ func (a *API) leaderTransfer(ctx context.Context, in *Input[apiv1.LeaderTransfer
 	}
 	leader, _ := a.Leader(ctx, true)
 	if leader == "" {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "", "member %s stepped down, but the new leader is not known yet: see 'fleetctl cluster status'", from)
+		return nil, fleet.NewError(fleet.ErrUnavailable, "",
+			"member %s stepped down, but the new leader is not known yet: see 'fleetctl cluster status'", from)
 	}
 	return &Body[apiv1.LeaderTransferred]{Body: apiv1.LeaderTransferred{From: from, Leader: leader}}, nil
 }

@@ -22,8 +22,12 @@ func TestMemberJoin_RemovesStaleVoter(t *testing.T) {
 			voted[id] = f.log.staleVoters[id]
 			return nil
 		}
-		m := fleet.Member{ID: id, Format: command.Format, API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5"}
-		return f.at(0, "").call("POST", "/v1/cluster/join", apiv1.MemberJoin{Token: tok.Secret, Member: m, CSR: csr(t), APICSR: csr(t), Sent: time.Now().UTC()})
+		m := fleet.Member{
+			ID: id, Format: command.Format, API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3",
+			NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5",
+		}
+		return f.at(0, "").call("POST", "/v1/cluster/join",
+			apiv1.MemberJoin{Token: tok.Secret, Member: m, CSR: csr(t), APICSR: csr(t), Sent: time.Now().UTC()})
 	}
 	join("m9").want(201)
 	if voted["m9"] {

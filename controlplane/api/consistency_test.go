@@ -55,7 +55,8 @@ func TestStaleRead_Freshness(t *testing.T) {
 func TestStaleRead_LaggingIndex(t *testing.T) {
 	f := open(t, 2)
 	index := func() string {
-		return f.at(1, f.operator).call(http.MethodGet, "/v1/tenants?consistency=stale", nil).want(200).header.Get("Edgefleet-Index")
+		return f.at(1, f.operator).call(http.MethodGet, "/v1/tenants?consistency=stale", nil).want(200).header.Get(
+			"Edgefleet-Index")
 	}
 	before := index()
 	f.lag(1, true)

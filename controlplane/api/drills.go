@@ -99,7 +99,9 @@ func (a *API) checkQuorumLoss(in apiv1.DrillCreate) error {
 		}
 	}
 	if 2*remain <= voters && !in.LoseMajority {
-		return fleet.NewError(fleet.ErrConflict, "target", "stopping %.200s would lose quorum (%d of %d voters left); set lose_majority to proceed", in.Target, remain, voters)
+		return fleet.NewError(fleet.ErrConflict, "target",
+			"stopping %.200s would lose quorum (%d of %d voters left); set lose_majority to proceed",
+			in.Target, remain, voters)
 	}
 	return nil
 }
@@ -144,7 +146,8 @@ func (a *API) memberCrash(ctx context.Context, in *CrashInput) (*huma.StreamResp
 		return nil, err
 	}
 	if !in.Body.Check {
-		a.o.Telemetry.Logger.WarnContext(ctx, "killing member for drill", "member", a.o.Member, "drill", in.Body.Drill, "actor", server.CallerOf(ctx).Name())
+		a.o.Telemetry.Logger.WarnContext(ctx, "killing member for drill", "member", a.o.Member, "drill", in.Body.Drill,
+			"actor", server.CallerOf(ctx).Name())
 	}
 	return &huma.StreamResponse{Body: func(hc huma.Context) {
 		_, w := humago.Unwrap(hc)
@@ -164,19 +167,24 @@ type CrashInput struct {
 
 func (a *API) checkCrash(ctx context.Context, in *CrashInput) error {
 	if fleet.MemberID(in.ID) != a.o.Member {
-		return fleet.NewError(fleet.ErrConflict, "id", "this is member %s: send the request to %.80s directly", a.o.Member, in.ID)
+		return fleet.NewError(fleet.ErrConflict, "id", "this is member %s: send the request to %.80s directly",
+			a.o.Member, in.ID)
 	}
 	if a.o.Crash == nil {
-		return fleet.NewError(fleet.ErrDenied, "drills", "drills are disabled on member %s: set drills: true in its configuration if its service manager restarts it after a crash", a.o.Member)
+		return fleet.NewError(fleet.ErrDenied, "drills",
+			"drills are disabled on member %s: set drills: true in its configuration if its service manager restarts "+
+				"it after a crash", a.o.Member)
 	}
 	d, ok := a.awaitDrill(ctx, in.Body.Drill)
 	switch {
 	case !ok || d.State != fleet.DrillRunning || d.Kind == fleet.DrillRestore:
-		return fleet.NewError(fleet.ErrConflict, "drill", "drill %.80q is not a running drill that stops members: start one with 'fleetctl drill run'", in.Body.Drill)
+		return fleet.NewError(fleet.ErrConflict, "drill",
+			"drill %.80q is not a running drill that stops members: start one with 'fleetctl drill run'", in.Body.Drill)
 	case !slices.Contains(strings.Split(d.Target, ","), in.ID):
 		return fleet.NewError(fleet.ErrConflict, "drill", "drill %s targets %.200s, not member %s", d.ID, d.Target, in.ID)
 	case a.o.Now().Sub(d.CreatedAt).Abs() > maxDrillAge:
-		return fleet.NewError(fleet.ErrConflict, "drill", "drill %s started more than %s ago: start a new drill", d.ID, maxDrillAge)
+		return fleet.NewError(fleet.ErrConflict, "drill", "drill %s started more than %s ago: start a new drill",
+			d.ID, maxDrillAge)
 	}
 	return nil
 }

@@ -14,7 +14,9 @@ import (
 func (f *fixture) drill(kind fleet.DrillKind, target string) fleet.Drill {
 	f.t.Helper()
 	var d fleet.Drill
-	f.op().call("POST", "/v1/drills", apiv1.DrillCreate{Kind: kind, Target: target, LoseMajority: kind != fleet.DrillRestore}).want(201).into(&d)
+	f.op().call("POST", "/v1/drills", apiv1.DrillCreate{
+		Kind: kind, Target: target, LoseMajority: kind != fleet.DrillRestore,
+	}).want(201).into(&d)
 	return d
 }
 
@@ -29,13 +31,17 @@ func TestMemberCrash_RequiresDrill(t *testing.T) {
 	var ended fleet.Drill
 	done := f.drill(fleet.DrillLeaderLoss, "m2")
 	done.State = fleet.DrillPassed
-	f.op().with("If-Match", strconv.Quote(strconv.FormatUint(done.Revision, 10))).call("PATCH", "/v1/drills/"+done.ID, apiv1.DrillUpdate{Drill: done}).want(200).into(&ended)
+	f.op().with("If-Match", strconv.Quote(strconv.FormatUint(done.Revision, 10))).call("PATCH", "/v1/drills/"+done.ID,
+		apiv1.DrillUpdate{Drill: done}).want(200).into(&ended)
 	if ended.EndedAt.IsZero() {
 		t.Errorf("finished drill has no end time: %+v", ended)
 	}
 	old := fleet.Drill{ID: "drill-old", Kind: fleet.DrillLeaderLoss, State: fleet.DrillRunning, Target: "m2"}
 	f.log.mu.Lock()
-	_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: time.Now().Add(-11 * time.Minute).UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, command.DrillPut{Put: command.Put{Create: true}, Drill: old})
+	_, err := f.log.raft.Propose(f.t.Context(),
+		command.Header{
+			Time: time.Now().Add(-11 * time.Minute).UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor},
+		}, command.DrillPut{Put: command.Put{Create: true}, Drill: old})
 	f.log.mu.Unlock()
 	must(t, err)
 	for name, tt := range map[string]struct {
@@ -85,12 +91,16 @@ func TestDrillStart_QuorumLoss(t *testing.T) {
 		status int
 		field  string
 	}{
-		"one of three members":            {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m2"}, 201, ""},
-		"two of three":                    {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2"}, 409, "target"},
-		"two of three with lose_majority": {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2", LoseMajority: true}, 201, ""},
-		"unknown members":                 {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m8,m9,m10"}, 201, ""},
-		"restore":                         {apiv1.DrillCreate{Kind: fleet.DrillRestore, Target: "m1,m2,m3"}, 201, ""},
-		"restore with lose_majority":      {apiv1.DrillCreate{Kind: fleet.DrillRestore, LoseMajority: true}, 422, "lose_majority"},
+		"one of three members": {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m2"}, 201, ""},
+		"two of three":         {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2"}, 409, "target"},
+		"two of three with lose_majority": {
+			apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m1,m2", LoseMajority: true}, 201, "",
+		},
+		"unknown members": {apiv1.DrillCreate{Kind: fleet.DrillRegionLoss, Target: "m8,m9,m10"}, 201, ""},
+		"restore":         {apiv1.DrillCreate{Kind: fleet.DrillRestore, Target: "m1,m2,m3"}, 201, ""},
+		"restore with lose_majority": {
+			apiv1.DrillCreate{Kind: fleet.DrillRestore, LoseMajority: true}, 422, "lose_majority",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := f.op().call("POST", "/v1/drills", tt.in).want(tt.status); got.Field != tt.field {

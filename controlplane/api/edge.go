@@ -106,13 +106,16 @@ func (a *API) enroll(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body
 
 // reenroll handles a retry from the node that consumed the token but missed the response. Any other caller gets
 // usedErr.
-func (a *API) reenroll(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrollRequest, usedErr error) (*Body[fleet.EnrollResponse], error) {
+func (a *API) reenroll(
+	token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrollRequest, usedErr error,
+) (*Body[fleet.EnrollResponse], error) {
 	spki, err := mtls.SPKI(pub)
 	if err != nil {
 		return nil, err
 	}
 	n, ok := a.view().Node(fleet.NodeID(token.UsedBy))
-	if !ok || b.Node != "" && b.Node != n.ID || n.Identity.SPKI != spki || !bytes.Equal(n.Identity.HPKE, b.HPKE) || !n.Identity.RevokedAt.IsZero() || !a.o.Now().Before(token.ExpiresAt) {
+	if !ok || b.Node != "" && b.Node != n.ID || n.Identity.SPKI != spki || !bytes.Equal(n.Identity.HPKE, b.HPKE) ||
+		!n.Identity.RevokedAt.IsZero() || !a.o.Now().Before(token.ExpiresAt) {
 		return nil, usedErr
 	}
 	cert, _, _, err := a.signNode(n.ID, pub)
@@ -138,7 +141,8 @@ func (a *API) enrollResponse(n fleet.Node, cert string) fleet.EnrollResponse {
 	c, _ := v.Cluster()
 	return fleet.EnrollResponse{
 		Node: n.ID, Group: n.Spec.Group, Region: n.Spec.Region, Cluster: c.ID, Incarnation: c.Incarnation, Certificate: cert,
-		MemberCA: c.MemberCA, APICA: c.APICA, ManifestKeys: c.ManifestKeys, RecoveryKey: c.RecoveryKey, Members: blobs.Endpoints(v),
+		MemberCA: c.MemberCA, APICA: c.APICA, ManifestKeys: c.ManifestKeys, RecoveryKey: c.RecoveryKey,
+		Members: blobs.Endpoints(v),
 	}
 }
 
@@ -256,7 +260,8 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		return nil, err
 	}
 	if err := n.CheckAccess(); err != nil {
-		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source", c.Source, "request_id", c.RequestID, "reason", n.Lock.Reason)
+		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source",
+			c.Source, "request_id", c.RequestID, "reason", n.Lock.Reason)
 		return nil, err
 	}
 	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
@@ -285,12 +290,14 @@ func (a *API) verifyRenewal(ctx context.Context, r fleet.RenewRequest) (mtls.Ren
 	}
 	n, ok := v.Node(r.Node)
 	if !ok {
-		return proof, fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it with a token from `fleetctl node join-token`", r.Node)
+		return proof, fleet.NewError(fleet.ErrDenied, "node",
+			"node %s is not part of this fleet: enroll it with a token from `fleetctl node join-token`", r.Node)
 	}
 	if expiry := n.Identity.NotAfter; now.Sub(expiry) > fleet.MaxNodeAbsence {
-		return proof, fleet.NewError(fleet.ErrDenied, "node", "the last certificate of node %s expired at %s, more than %d days ago, so it cannot be renewed: run "+
-			"`fleetctl node revoke %[1]s`, then enroll the machine as a new node with a token from `fleetctl "+
-			"node join-token`",
+		return proof, fleet.NewError(fleet.ErrDenied, "node",
+			"the last certificate of node %s expired at %s, more than %d days ago, so it cannot be renewed: run "+
+				"`fleetctl node revoke %[1]s`, then enroll the machine as a new node with a token from `fleetctl "+
+				"node join-token`",
 			n.ID, expiry.UTC().Format(time.RFC3339), fleet.MaxNodeAbsence/(24*time.Hour))
 	}
 	return proof, n.CheckAccess()

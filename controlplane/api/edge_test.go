@@ -22,7 +22,10 @@ func (f *fixture) nodeWithCert(id fleet.NodeID, last byte, issuedAt time.Time) t
 	must(f.t, err)
 	_, hpke, err := keyring.NewHPKEKey()
 	must(f.t, err)
-	tok := fleet.JoinToken{ID: fleet.TokenID("join-" + id), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: fleet.DefaultRegion, ExpiresAt: time.Now().Add(time.Minute)}
+	tok := fleet.JoinToken{
+		ID: fleet.TokenID("join-" + id), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: fleet.DefaultRegion,
+		ExpiresAt: time.Now().Add(time.Minute),
+	}
 	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: tok, Hash: make([]byte, fleet.HashBytes)}})
 	f.propose(command.NodeEnroll{
 		Token: tok.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, last})}},
@@ -93,18 +96,34 @@ func TestRenew_Rejections(t *testing.T) {
 		status int
 		want   string
 	}{
-		"after three months":        {renew(n2, "n2", nil), 403, "more than 90 days ago"},
-		"revoked":                   {renew(n3, "n3", nil), 403, "was revoked"},
-		"another node's ID":         {renew(n1, "n2", nil), 401, reenroll},
-		"unknown node":              {renew(f.nodeCert("n9"), "n9", nil), 403, reenroll},
-		"invalid node ID":           {renew(n1, "N 1", nil), 422, "node"},
-		"with a wrong clock":        {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Sent = r.Sent.Add(-time.Hour) }), 422, "NTP"},
-		"wrong CA":                  {renew(f.certificate(func(k any) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n1", k, time.Now()) }), "n1", nil), 401, reenroll},
-		"another cluster":           {renew(f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n1", k, time.Now()) }), "n1", nil), 401, reenroll},
-		"another node's signature":  {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = sign(t, n3, *r) }), 401, reenroll},
+		"after three months": {renew(n2, "n2", nil), 403, "more than 90 days ago"},
+		"revoked":            {renew(n3, "n3", nil), 403, "was revoked"},
+		"another node's ID":  {renew(n1, "n2", nil), 401, reenroll},
+		"unknown node":       {renew(f.nodeCert("n9"), "n9", nil), 403, reenroll},
+		"invalid node ID":    {renew(n1, "N 1", nil), 422, "node"},
+		"with a wrong clock": {
+			renew(n1, "n1", func(r *fleet.RenewRequest) { r.Sent = r.Sent.Add(-time.Hour) }), 422, "NTP",
+		},
+		"wrong CA": {
+			renew(f.certificate(func(k any) ([]byte, error) {
+				return f.keys.MemberCA.SignNode("c-test", "n1", k, time.Now())
+			}), "n1", nil), 401, reenroll,
+		},
+		"another cluster": {
+			renew(f.certificate(func(k any) ([]byte, error) {
+				return f.keys.NodeCA.SignNode("c-other", "n1", k, time.Now())
+			}), "n1", nil), 401, reenroll,
+		},
+		"another node's signature": {
+			renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = sign(t, n3, *r) }), 401, reenroll,
+		},
 		"signature for another CSR": {renew(n1, "n1", func(r *fleet.RenewRequest) { r.CSR = csr(t) }), 401, reenroll},
-		"truncated certificate":     {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Certificate = r.Certificate[:99] }), 422, "certificate in PEM"},
-		"with a broken signature":   {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = []byte("x") }), 401, reenroll},
+		"truncated certificate": {
+			renew(n1, "n1", func(r *fleet.RenewRequest) { r.Certificate = r.Certificate[:99] }), 422, "certificate in PEM",
+		},
+		"with a broken signature": {
+			renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = []byte("x") }), 401, reenroll,
+		},
 	} {
 		if test.got.status != test.status || !strings.Contains(test.got.Detail, test.want) {
 			t.Errorf("%s: got %d %s, want %d with %q", name, test.got.status, test.got.body, test.status, test.want)
@@ -158,7 +177,8 @@ func TestRenew_CloneLocksNode(t *testing.T) {
 	r, key := renewal(t, original, "n1")
 	original = renewed(t, f.at(0, "").call("POST", "/v1/edge/renew", r), key)
 	r, _ = renewal(t, stolen, "n1")
-	if got := f.at(1, "").call("POST", "/v1/edge/renew", r).want(403); !strings.Contains(got.Detail, "fleetctl node unlock n1") || !strings.Contains(got.Detail, "superseded key") {
+	if got := f.at(1, "").call("POST", "/v1/edge/renew", r).want(403); !strings.Contains(got.Detail,
+		"fleetctl node unlock n1") || !strings.Contains(got.Detail, "superseded key") {
 		t.Errorf("got %s", got.body)
 	}
 	entries := f.audit()
@@ -197,9 +217,12 @@ func TestMemberJoin_RejectsOldFormat(t *testing.T) {
 	f := open(t, 1)
 	var tok apiv1.JoinTokenCreated
 	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember}).want(201).into(&tok)
-	m := fleet.Member{ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5"}
+	m := fleet.Member{
+		ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5",
+	}
 	in := apiv1.MemberJoin{Token: tok.Secret, Member: m, CSR: csr(t), APICSR: csr(t), Sent: time.Now().UTC()}
-	if got := f.at(0, "").call("POST", "/v1/cluster/join", in).want(409); !strings.Contains(got.Detail, "install the release that the other members run") {
+	if got := f.at(0, "").call("POST", "/v1/cluster/join", in).want(409); !strings.Contains(got.Detail,
+		"install the release that the other members run") {
 		t.Errorf("got %s", got.body)
 	}
 	in.Member.Format = command.Format

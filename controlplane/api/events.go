@@ -58,8 +58,9 @@ type EventQuery struct {
 
 func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[apiv1.Page[fleet.Event]], error) {
 	p, err := a.o.Events.Query(ctx, events.Query{
-		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Status: fleet.BlockStatus(in.Status),
-		Since: in.Since, Until: in.Until, Attack: fleet.AttackID(in.Attack), Cursor: in.Cursor, Limit: in.Limit,
+		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type),
+		Status: fleet.BlockStatus(in.Status),
+		Since:  in.Since, Until: in.Until, Attack: fleet.AttackID(in.Attack), Cursor: in.Cursor, Limit: in.Limit,
 	})
 	if err != nil {
 		return nil, err
@@ -114,7 +115,8 @@ type AttackQuery struct {
 
 func (a *API) attackList(ctx context.Context, in *AttackQuery) (*Body[apiv1.Page[fleet.Attack]], error) {
 	p, err := a.o.Events.Attacks(ctx, events.AttackQuery{
-		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Since: in.Since, Until: in.Until, Cursor: in.Cursor, Limit: in.Limit,
+		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Since: in.Since,
+		Until: in.Until, Cursor: in.Cursor, Limit: in.Limit,
 	})
 	return &Body[apiv1.Page[fleet.Attack]]{Body: apiv1.Page[fleet.Attack]{Items: p.Attacks, Next: p.Next}}, err
 }
@@ -180,7 +182,10 @@ type AggregateQuery struct {
 }
 
 func (in *AggregateQuery) aggregation() (events.Aggregation, error) {
-	a := events.Aggregation{Tenant: in.tenant(), Select: in.Select, GroupBy: in.GroupBy, Since: in.Since, Until: in.Until, Cursor: in.Cursor, Limit: in.Limit}
+	a := events.Aggregation{
+		Tenant: in.tenant(), Select: in.Select, GroupBy: in.GroupBy, Since: in.Since, Until: in.Until,
+		Cursor: in.Cursor, Limit: in.Limit,
+	}
 	sets := map[string]int{}
 	for _, w := range in.Where {
 		parts := strings.SplitN(w, ":", 3)
@@ -233,7 +238,8 @@ type ExportQuery struct {
 
 func (in *ExportQuery) query() events.Query {
 	return events.Query{
-		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type), Status: fleet.BlockStatus(in.Status), Attack: fleet.AttackID(in.Attack),
+		Tenant: in.tenant(), Host: fleet.HostName(in.Host), Type: fleet.AttackType(in.Type),
+		Status: fleet.BlockStatus(in.Status), Attack: fleet.AttackID(in.Attack),
 		Since: in.Since, Until: in.Until, Limit: events.MaxLimit, Ascending: true,
 	}
 }
@@ -267,7 +273,8 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 		q.Cursor = page.Next
 		var err error
 		if page, err = a.o.Events.Query(ctx, q); err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "event export aborted: failed to read event store", "tenant", s.tenant, "err", err)
+			a.o.Telemetry.Logger.WarnContext(ctx, "event export aborted: failed to read event store", "tenant",
+				s.tenant, "err", err)
 			return false
 		}
 	}
@@ -285,7 +292,8 @@ func writeNDJSON(w io.Writer, evs []fleet.Event, _ bool) error {
 
 // csvHeader lists the columns of csvRow.
 var csvHeader = []string{
-	"time", "event_id", "host", "type", "block_status", "mode", "method", "path", "point", "parameter", "payloads", "client_ip", "response_status", "anomaly_score", "rules", "node_id", "region", "request_id", "country",
+	"time", "event_id", "host", "type", "block_status", "mode", "method", "path", "point", "parameter", "payloads",
+	"client_ip", "response_status", "anomaly_score", "rules", "node_id", "region", "request_id", "country",
 }
 
 func writeCSV(w io.Writer, evs []fleet.Event, header bool) error {
@@ -311,8 +319,10 @@ func csvRow(e fleet.Event) []string {
 		rules[i] = r.ID
 	}
 	row := []string{
-		e.Time.UTC().Format(time.RFC3339Nano), string(e.ID), string(e.Host), string(e.Type), string(e.Status), string(e.Mode), e.Method, e.Path, e.Point, e.Parameter,
-		strings.Join(e.Payloads, "\n"), e.ClientIP, strconv.Itoa(e.ResponseStatus), strconv.Itoa(e.Score), strings.Join(rules, " "), string(e.NodeID), string(e.Region), e.RequestID, e.Country,
+		e.Time.UTC().Format(time.RFC3339Nano), string(e.ID), string(e.Host), string(e.Type), string(e.Status),
+		string(e.Mode), e.Method, e.Path, e.Point, e.Parameter,
+		strings.Join(e.Payloads, "\n"), e.ClientIP, strconv.Itoa(e.ResponseStatus), strconv.Itoa(e.Score),
+		strings.Join(rules, " "), string(e.NodeID), string(e.Region), e.RequestID, e.Country,
 	}
 	for i, cell := range row {
 		row[i] = escapeFormula(cell)
@@ -322,7 +332,8 @@ func csvRow(e fleet.Event) []string {
 
 // escapeFormula prevents CSV injection by making spreadsheets treat attacker-controlled cells as text.
 func escapeFormula(cell string) string {
-	if text := strings.TrimLeft(cell, " "); text != "" && strings.ContainsRune("=+-@\t\r\n\uff1d\uff0b\uff0d\uff20", []rune(text)[0]) {
+	if text := strings.TrimLeft(cell, " "); text != "" && strings.ContainsRune("=+-@\t\r\n\uff1d\uff0b\uff0d\uff20",
+		[]rune(text)[0]) {
 		return "'" + cell
 	}
 	return cell
@@ -354,7 +365,9 @@ func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[apiv1.Pag
 	if err != nil {
 		return nil, err
 	}
-	all, err := a.o.Events.Ledger(ctx, events.LedgerQuery{Tenant: tenant, Node: fleet.NodeID(in.Node), Since: in.Since, Until: in.Until})
+	all, err := a.o.Events.Ledger(ctx, events.LedgerQuery{
+		Tenant: tenant, Node: fleet.NodeID(in.Node), Since: in.Since, Until: in.Until,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -365,7 +378,9 @@ func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[apiv1.Pag
 	if from < 0 {
 		from = len(all)
 	}
-	return page(all[from:], in.Limit, func(e fleet.EventLedger) string { return string(e.Tenant) + ":" + string(e.Node) }), nil
+	return page(all[from:], in.Limit, func(e fleet.EventLedger) string {
+		return string(e.Tenant) + ":" + string(e.Node)
+	}), nil
 }
 
 // registerEventPeers registers the operations that members use to repair their event stores.

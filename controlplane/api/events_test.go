@@ -61,8 +61,12 @@ func TestEventQuery_Aggregates(t *testing.T) {
 		return f.at(0, token).call("GET", "/v1/tenants/"+tenant+"/events:query?"+q.Encode(), nil)
 	}
 	var got apiv1.Page[map[string]any]
-	query(red, "red", url.Values{"group_by": {"path"}, "select": {"count,blocked"}, "where": {"path:in:/a,b", "path:in:/c:d", "type:eq:sqli"}, "order_by": {"-count,path"}, "limit": {"1"}}).want(200).into(&got)
-	if diff := cmp.Diff([]map[string]any{{"path": "/a,b", "count": 3.0, "blocked": 3.0}}, got.Items); diff != "" || got.Next == "" {
+	query(red, "red", url.Values{
+		"group_by": {"path"}, "select": {"count,blocked"}, "where": {"path:in:/a,b", "path:in:/c:d", "type:eq:sqli"},
+		"order_by": {"-count,path"}, "limit": {"1"},
+	}).want(200).into(&got)
+	if diff := cmp.Diff([]map[string]any{{"path": "/a,b", "count": 3.0, "blocked": 3.0}}, got.Items); diff != "" ||
+		got.Next == "" {
 		t.Errorf("%s, next %q", diff, got.Next)
 	}
 	query(blue, "red", nil).want(404)
@@ -72,7 +76,8 @@ func TestEventQuery_Aggregates(t *testing.T) {
 		t.Errorf("another tenant's events are counted: %v", none.Items)
 	}
 	for name, q := range map[string]url.Values{
-		"group_by": {"group_by": {"body"}}, "where": {"where": {"path"}}, "order_by": {"order_by": {"-path"}}, "cursor": {"cursor": {"x"}},
+		"group_by": {"group_by": {"body"}}, "where": {"where": {"path"}}, "order_by": {"order_by": {"-path"}},
+		"cursor": {"cursor": {"x"}},
 	} {
 		if a := query(red, "red", q).want(422); a.Field != name {
 			t.Errorf("%s: %s", name, a.body)
@@ -99,7 +104,8 @@ func TestQuery_ListParameters(t *testing.T) {
 		"empty values":    "group_by=&group_by=type,path&select=count,blocked&order_by=-path&where=",
 	} {
 		var got apiv1.Page[map[string]any]
-		red.call("GET", "/v1/tenants/red/events:query?"+query+"&where=path:in:/a,b&where=path:in:/c", nil).want(200).into(&got)
+		red.call("GET", "/v1/tenants/red/events:query?"+query+"&where=path:in:/a,b&where=path:in:/c",
+			nil).want(200).into(&got)
 		if diff := cmp.Diff(want, got.Items); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
@@ -187,7 +193,8 @@ func TestEventLedger(t *testing.T) {
 		f.at(0, token).call("GET", path+query, nil).want(200).into(&p)
 		return p.Items
 	}
-	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balanced || got[0].Explanation != "balanced" || got[1].Node != "n2" {
+	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balanced ||
+		got[0].Explanation != "balanced" || got[1].Node != "n2" {
 		t.Errorf("%+v", got)
 	}
 	if got := read(red, "?node=n2"); len(got) != 1 {

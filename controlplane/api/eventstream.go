@@ -42,7 +42,8 @@ func (t *streamRegistry) acquire(tenant fleet.TenantID) (release func(), err err
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.open[tenant] >= maxStreams {
-		return nil, fleet.NewError(fleet.ErrRateLimited, "tenant", "tenant %s has reached its limit of %d open event streams on this member: close one", tenant, maxStreams)
+		return nil, fleet.NewError(fleet.ErrRateLimited, "tenant",
+			"tenant %s has reached its limit of %d open event streams on this member: close one", tenant, maxStreams)
 	}
 	t.open[tenant]++
 	return func() {

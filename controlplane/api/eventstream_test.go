@@ -205,7 +205,8 @@ func TestTail_PerTenantLimit(t *testing.T) {
 	eventually(t, "a free slot", func() bool {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+f.members[0].addr+"/v1/tenants/red/events:tail", nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+			"https://"+f.members[0].addr+"/v1/tenants/red/events:tail", nil)
 		must(t, err)
 		req.Header.Set("Authorization", "Bearer "+red)
 		res, err := f.at(0, red).http.Do(req)
@@ -391,7 +392,8 @@ func TestTail_ResumesOnOtherMember(t *testing.T) {
 			After     time.Time `json:"after"`
 			KeptSince time.Time `json:"kept_since"`
 		}
-		if err := json.Unmarshal([]byte(data), &gap); kind != "gap" || err != nil || !gap.After.Equal(old.Time) || !gap.KeptSince.After(old.Time) {
+		if err := json.Unmarshal([]byte(data), &gap); kind != "gap" || err != nil || !gap.After.Equal(old.Time) ||
+			!gap.KeptSince.After(old.Time) {
 			t.Errorf("got %s %s, want a gap", kind, data)
 		}
 		if all, _ := sequence(t, lines, 3); !slices.Equal(all, []uint64{1, 2, 900}) {
@@ -411,7 +413,8 @@ func TestTail_InvalidResume(t *testing.T) {
 		"overlap too long":  {"1760000000000000000-n1:b1:1", "?overlap=2h", "overlap"},
 		"negative overlap":  {"1760000000000000000-n1:b1:1", "?overlap=-1s", "overlap"},
 	} {
-		if got := f.at(0, red).with("Last-Event-ID", test.id).call("GET", "/v1/tenants/red/events:tail"+test.query, nil).want(422); got.Field != test.field {
+		if got := f.at(0, red).with("Last-Event-ID", test.id).call("GET", "/v1/tenants/red/events:tail"+test.query,
+			nil).want(422); got.Field != test.field {
 			t.Errorf("%s: field %q: %s", name, got.Field, got.body)
 		}
 	}
@@ -421,7 +424,9 @@ func TestTail_InvalidResume(t *testing.T) {
 func TestTail_FollowSurvivesFailover(t *testing.T) {
 	f := open(t, 3)
 	red := f.tenant("red", "")
-	c, err := client.New(client.Options{Addrs: []string{f.members[0].addr, f.members[1].addr, f.members[2].addr}, Token: red, TLS: f.tls(nil)})
+	c, err := client.New(client.Options{
+		Addrs: []string{f.members[0].addr, f.members[1].addr, f.members[2].addr}, Token: red, TLS: f.tls(nil),
+	})
 	must(t, err)
 	defer c.Close()
 

@@ -212,7 +212,8 @@ func (f *fixture) propose(b command.Body) {
 	f.t.Helper()
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
-	_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b)
+	_, err := f.log.raft.Propose(f.t.Context(),
+		command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b)
 	if err != nil {
 		f.t.Fatalf("%s: %v", b.Type(), err)
 	}
@@ -269,7 +270,9 @@ func twoKEKs(t *testing.T) *keyring.KEK {
 }
 
 func (m *member) record() fleet.Member {
-	return fleet.Member{ID: m.id, API: m.addr, Raft: m.addr, NATS: m.addr, NATSRoute: m.addr, DNS: m.addr, Format: command.Format}
+	return fleet.Member{
+		ID: m.id, API: m.addr, Raft: m.addr, NATS: m.addr, NATSRoute: m.addr, DNS: m.addr, Format: command.Format,
+	}
 }
 
 func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
@@ -289,7 +292,10 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 	ca, err := mtls.PoolFromPEM([]byte(f.cluster.MemberCA), []byte(f.cluster.NodeCA))
 	must(t, err)
 	m.library = blobs.New(m.state, f.keys)
-	m.audit, err = audit.Open(audit.Options{Dir: t.TempDir(), State: m.state, Telemetry: tel, Fetch: func(context.Context, fleet.AuditSegment) ([]byte, error) { return nil, errors.New("no other member") }})
+	m.audit, err = audit.Open(audit.Options{
+		Dir: t.TempDir(), State: m.state, Telemetry: tel,
+		Fetch: func(context.Context, fleet.AuditSegment) ([]byte, error) { return nil, errors.New("no other member") },
+	})
 	must(t, err)
 	cert := f.memberCert(id)
 	m.usage = usage.New(func(name fleet.HostName) (fleet.TenantID, bool) {
@@ -297,12 +303,15 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		return h.Tenant, ok
 	}, time.Now)
 	m.api = api.New(api.Options{
-		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
+		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events,
+		Usage: m.usage, Audit: m.audit,
 		Files: &blobs.Files{Dir: t.TempDir(), State: m.state, Now: time.Now, Fetch: func(context.Context, fleet.Digest, io.Writer) error {
 			return fleet.NewError(fleet.ErrNotFound, "digest", "no member stores the file")
 		}},
-		Report:           func(r fleet.Report) { f.reports <- r },
-		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
+		Report: func(r fleet.Report) { f.reports <- r },
+		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) {
+			f.reports <- fleet.Report{Node: n, Supervisor: &h}
+		},
 		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID) {
 			if f.originOutages == nil {
 				return nil, nil
@@ -310,7 +319,8 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 			return f.originOutages(h)
 		},
 		Uninspected: func(fleet.Host) fleet.Uninspected { return f.uninspected },
-		Checks:      func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
+		Checks:      func(context.Context) []fleet.Check { return nil },
+		CheckZone:   func(context.Context) []fleet.Check { return []fleet.Check{} },
 		CertBudget: func() apiv1.CertBudget {
 			return apiv1.CertBudget{CAs: []apiv1.CABudget{{Directory: "https://ca.example/dir", State: "ok"}}}
 		},

@@ -79,9 +79,15 @@ func TestForward_DeposedLeaderDoesNotReject(t *testing.T) {
 	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", apiv1.TokenCreate{}).want(http.StatusCreated).into(&created)
 	host := map[string]any{"name": "a.example.com", "origin": "https://origin.example.com"}
 	for name, call := range map[string]func() response{
-		"create token for unknown tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", apiv1.TokenCreate{}) },
-		"update unknown tenant":           func() response { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
-		"unknown token":                   func() response { return f.at(0, created.Secret).call("POST", "/v1/tenants/new/hosts", host) },
+		"create token for unknown tenant": func() response {
+			return f.op().call("POST", "/v1/tenants/new/tokens", apiv1.TokenCreate{})
+		},
+		"update unknown tenant": func() response {
+			return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"})
+		},
+		"unknown token": func() response {
+			return f.at(0, created.Secret).call("POST", "/v1/tenants/new/hosts", host)
+		},
 	} {
 		deposed()
 		if got := call(); got.status == 401 || got.status == 403 || got.status == 404 || got.status >= 500 {

@@ -91,7 +91,9 @@ func (a *API) hostOrClaim(p HostPath) (h fleet.Host, waiting bool, err error) {
 func (a *API) host(p HostPath) (fleet.Host, error) {
 	h, waiting, err := a.hostOrClaim(p)
 	if waiting {
-		return fleet.Host{}, fleet.NewError(fleet.ErrConflict, "host", "host %s overlaps another account's unproven claim: prove ownership with the DNS records from 'fleetctl host show %[1]s', then try again", h.Name)
+		return fleet.Host{}, fleet.NewError(fleet.ErrConflict, "host",
+			"host %s overlaps another account's unproven claim: prove ownership with the DNS records from 'fleetctl "+
+				"host show %[1]s', then try again", h.Name)
 	}
 	return h, err
 }
@@ -159,13 +161,17 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[apiv1.
 	if err := hostname.CheckReserved(name, cluster.Zone, reserved); err != nil {
 		return nil, err
 	}
-	spec := fleet.HostSpec{Origins: in.Body.Origins, Mode: orDefault(in.Body.Mode, fleet.ModeMonitoring), Regions: in.Body.Regions}
+	spec := fleet.HostSpec{
+		Origins: in.Body.Origins, Mode: orDefault(in.Body.Mode, fleet.ModeMonitoring), Regions: in.Body.Regions,
+	}
 	set(&spec.TLS, in.Body.TLS)
 	set(&spec.Forwarding, in.Body.Forwarding)
 	if spec.Certificate, err = fleet.ParseCertificatePolicy(in.Body.Certificate); err != nil {
 		return nil, err
 	}
-	h, err := a.putHost(ctx, nil, command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: in.tenant(), Label: newLabel(), Spec: spec})
+	h, err := a.putHost(ctx, nil, command.HostPut{
+		Put: command.Put{Create: true}, Name: name, Tenant: in.tenant(), Label: newLabel(), Spec: spec,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +211,9 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[apiv1.
 				return h, err
 			}
 		}
-		return a.putHost(ctx, before, command.HostPut{Put: server.PreconditionFor(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec})
+		return a.putHost(ctx, before, command.HostPut{
+			Put: server.PreconditionFor(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec,
+		})
 	})
 	if err != nil {
 		return nil, err
@@ -219,7 +227,8 @@ func (a *API) hostCheck(_ context.Context, in *HostPath) (*Body[apiv1.HostView],
 		return nil, err
 	}
 	if h.Deleting() {
-		return nil, fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted, so its DNS is no longer checked", h.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "host",
+			"host %s is being deleted, so its DNS is no longer checked", h.Name)
 	}
 	a.o.Recheck(h.Name)
 	return a.hostView(h), nil
@@ -244,7 +253,9 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 			return nil, err
 		}
 	}
-	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: server.Precondition(ctx).IfRevision})
+	_, err = propose[fleet.Host](ctx, a, command.HostRetire{
+		Name: h.Name, Tenant: h.Tenant, IfRevision: server.Precondition(ctx).IfRevision,
+	})
 	return &Body[Empty]{}, err
 }
 
@@ -252,19 +263,25 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 func (a *API) checkDeletable(ctx context.Context, h fleet.Host, force bool) error {
 	if force {
 		if server.CallerOf(ctx).Token.Role != fleet.RoleOperator {
-			return fleet.NewError(fleet.ErrDenied, "force", "only an operator can force the deletion of a host: change its DNS record first, then delete it without force")
+			return fleet.NewError(fleet.ErrDenied, "force",
+				"only an operator can force the deletion of a host: change its DNS record first, then delete it without force")
 		}
 		if server.CallerOf(ctx).Reason == "" {
-			return fleet.Invalid("reason", "deleting %s while its DNS may point at the edge can break its traffic: give a reason with --reason (header %s)", h.Name, server.HeaderReason)
+			return fleet.Invalid("reason",
+				"deleting %s while its DNS may point at the edge can break its traffic: give a reason with --reason (header %s)",
+				h.Name, server.HeaderReason)
 		}
 		return nil
 	}
 	pointing, err := a.o.PointsToEdge(ctx, h)
 	switch {
 	case err != nil:
-		return fleet.NewError(fleet.ErrConflict, "host", "the DNS lookup for %s failed (%v), so the host may still receive traffic: try again", h.Name, err)
+		return fleet.NewError(fleet.ErrConflict, "host",
+			"the DNS lookup for %s failed (%v), so the host may still receive traffic: try again", h.Name, err)
 	case pointing:
-		return fleet.NewError(fleet.ErrConflict, "host", "DNS of %s still points at the edge, so deleting it would break its traffic: change the record first, then delete", h.Name)
+		return fleet.NewError(fleet.ErrConflict, "host",
+			"DNS of %s still points at the edge, so deleting it would break its traffic: change the record first, then delete",
+			h.Name)
 	}
 	return nil
 }
@@ -283,8 +300,9 @@ func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.Ho
 			return fleet.Host{}, err
 		}
 		if !a.o.Consul && !slices.ContainsFunc(before, func(b fleet.Origin) bool { return b.URL == o.URL }) {
-			return fleet.Host{}, fleet.Invalid("origin", "%s: this cluster has no Consul to resolve the service: use the server's address, or have an "+
-				"operator set consul.address on every member and restart them", o.URL)
+			return fleet.Host{}, fleet.Invalid("origin",
+				"%s: this cluster has no Consul to resolve the service: use the server's address, or have an "+
+					"operator set consul.address on every member and restart them", o.URL)
 		}
 	}
 	return propose[fleet.Host](ctx, a, put)

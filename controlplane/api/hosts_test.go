@@ -26,7 +26,9 @@ func claimOf(name string) apiv1.HostCreate {
 // prove marks a tenant's ownership of a host as proven.
 func (f *fixture) prove(tenant fleet.TenantID, name fleet.HostName) {
 	f.t.Helper()
-	f.propose(command.HostObserve{Name: name, Tenant: tenant, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
+	f.propose(command.HostObserve{
+		Name: name, Tenant: tenant, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}},
+	})
 }
 
 func TestHostCreate_RejectsOverlappingNames(t *testing.T) {
@@ -35,7 +37,8 @@ func TestHostCreate_RejectsOverlappingNames(t *testing.T) {
 	red.call("POST", "/v1/tenants/red/hosts", claimOf("shop.example.com")).want(201)
 	f.prove("red", "shop.example.com")
 	for _, name := range []string{
-		"shop.example.com", "SHOP.Example.com", "shop.example.com.", "api.shop.example.com", "a.b.shop.example.com", "API.SHOP.EXAMPLE.COM.", "example.com", "ａpi.shop.example.com",
+		"shop.example.com", "SHOP.Example.com", "shop.example.com.", "api.shop.example.com", "a.b.shop.example.com",
+		"API.SHOP.EXAMPLE.COM.", "example.com", "ａpi.shop.example.com",
 	} {
 		a := blue.call("POST", "/v1/tenants/blue/hosts", claimOf(name)).want(409)
 		if !strings.Contains(a.Detail, "CLAIMED_ELSEWHERE") || strings.Contains(a.Detail, "red") {
@@ -43,7 +46,8 @@ func TestHostCreate_RejectsOverlappingNames(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"*.example.com", "*.shop.example.com"} {
-		if a := blue.call("POST", "/v1/tenants/blue/hosts", claimOf(name)).want(409); !strings.Contains(a.Detail, "CLAIMED_ELSEWHERE") {
+		if a := blue.call("POST", "/v1/tenants/blue/hosts", claimOf(name)).want(409); !strings.Contains(a.Detail,
+			"CLAIMED_ELSEWHERE") {
 			t.Errorf("%s: %s", name, a.Detail)
 		}
 	}
@@ -60,7 +64,8 @@ func TestHostCreate_RejectsReservedNames(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	for _, name := range []string{"vendor.example", "login.vendor.example", "*.vendor.example"} {
-		if a := red.call("POST", "/v1/tenants/red/hosts", claimOf(name)).want(422); !strings.Contains(a.Detail, "operator of this edge") {
+		if a := red.call("POST", "/v1/tenants/red/hosts", claimOf(name)).want(422); !strings.Contains(a.Detail,
+			"operator of this edge") {
 			t.Errorf("%s: %s", name, a.Detail)
 		}
 	}
@@ -91,7 +96,9 @@ func TestHostCreate_OneOfTwoConcurrentClaimsWaits(t *testing.T) {
 func TestHostCreate_UnprovenClaimsOverlap(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
-	for i, pair := range [][2]string{{"", ""}, {"", "api."}, {"api.", ""}, {"*.", "api."}, {"api.", "*."}, {"*.", "*."}, {"", "*."}, {"*.", ""}} {
+	for i, pair := range [][2]string{
+		{"", ""}, {"", "api."}, {"api.", ""}, {"*.", "api."}, {"api.", "*."}, {"*.", "*."}, {"", "*."}, {"*.", ""},
+	} {
 		first, second := fmt.Sprintf("%sv%d.example.com", pair[0], i), fmt.Sprintf("%sv%d.example.com", pair[1], i)
 		var other, created, shown apiv1.HostView
 		red.call("POST", "/v1/tenants/red/hosts", claimOf(first)).want(201).into(&other)
@@ -101,7 +108,8 @@ func TestHostCreate_UnprovenClaimsOverlap(t *testing.T) {
 		}
 		blue.call("GET", "/v1/tenants/blue/hosts/"+second, nil).want(200).into(&shown)
 		if shown.Tenant != "blue" || shown.Desired.Label != created.Desired.Label {
-			t.Errorf("%s: got tenant %s and label %s, want blue and %s", second, shown.Tenant, shown.Desired.Label, created.Desired.Label)
+			t.Errorf("%s: got tenant %s and label %s, want blue and %s", second, shown.Tenant, shown.Desired.Label,
+				created.Desired.Label)
 		}
 	}
 }
@@ -159,7 +167,9 @@ func selfSigned(t *testing.T, isCA bool) string {
 	t.Helper()
 	key, err := mtls.NewKey()
 	must(t, err)
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: isCA, BasicConstraintsValid: true}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: isCA, BasicConstraintsValid: true,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	must(t, err)
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
@@ -173,9 +183,13 @@ func TestHost_TLSAndForwarding(t *testing.T) {
 	tls := fleet.HostTLS{MinVersion: "1.3", HSTS: fleet.HSTS{MaxAge: 60}, ClientAuth: fleet.ClientAuthRequired, ClientCA: ca}
 	forwarding := fleet.Forwarding{Affinity: fleet.AffinityClientIP, Health: fleet.HealthCheck{Path: "/healthz"}}
 	forwarding.MaxBodyBytes, forwarding.UpgradeProtocols, forwarding.PreservePath = 5<<30, []string{"SPDY/3.1"}, true
-	origins := []fleet.Origin{{URL: "https://203.0.113.1", ServerName: "o.example.net", CA: ca}, {URL: "h2c://203.0.113.1:50051"}}
+	origins := []fleet.Origin{
+		{URL: "https://203.0.113.1", ServerName: "o.example.net", CA: ca}, {URL: "h2c://203.0.113.1:50051"},
+	}
 	var h apiv1.HostView
-	acme.call("POST", hosts, apiv1.HostCreate{Name: "www.acme.example", Origins: origins, TLS: &tls, Forwarding: &forwarding}).want(201).into(&h)
+	acme.call("POST", hosts, apiv1.HostCreate{
+		Name: "www.acme.example", Origins: origins, TLS: &tls, Forwarding: &forwarding,
+	}).want(201).into(&h)
 	want := fleet.HostSpec{Origins: origins, Mode: fleet.ModeMonitoring, TLS: tls, Forwarding: forwarding}
 	if diff := cmp.Diff(want, h.Spec); diff != "" {
 		t.Error(diff)
@@ -188,7 +202,9 @@ func TestHost_TLSAndForwarding(t *testing.T) {
 		t.Errorf("%+v", after.Spec)
 	}
 	for name, change := range map[string]apiv1.HostUpdate{
-		"client CA is not a CA":         {TLS: &fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: selfSigned(t, false)}},
+		"client CA is not a CA": {
+			TLS: &fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: selfSigned(t, false)},
+		},
 		"origin CA is not a CA":         {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
 		"client CA without client auth": {TLS: &fleet.HostTLS{ClientCA: ca}},
 		"health check without path":     {Forwarding: &fleet.Forwarding{Health: fleet.HealthCheck{IntervalSeconds: 5}}},
@@ -227,10 +243,14 @@ func TestHostShow_Uninspected(t *testing.T) {
 		{fleet.ModeBlock, fleet.FailClose, 0, "rate limit rule"},
 	} {
 		f.uninspected = fleet.Uninspected{Forwarded: tc.forwarded, Rejected: 5, Since: now.Add(-time.Minute), Last: now}
-		acme.call("PATCH", path, apiv1.HostUpdate{Mode: &tc.mode, FailPolicy: &fleet.FailPolicy{Timeout: tc.timeout}}).want(200)
+		acme.call("PATCH", path, apiv1.HostUpdate{
+			Mode: &tc.mode, FailPolicy: &fleet.FailPolicy{Timeout: tc.timeout},
+		}).want(200)
 		acme.call("GET", path, nil).want(200).into(&host)
-		if got := host.Uninspected; got == nil || got.Uninspected != f.uninspected || !strings.Contains(got.Advice, tc.advice) {
-			t.Errorf("mode %s, timeout=%s: got %+v, want %+v with advice %q", tc.mode, tc.timeout, got, f.uninspected, tc.advice)
+		if got := host.Uninspected; got == nil || got.Uninspected != f.uninspected ||
+			!strings.Contains(got.Advice, tc.advice) {
+			t.Errorf("mode %s, timeout=%s: got %+v, want %+v with advice %q", tc.mode, tc.timeout, got,
+				f.uninspected, tc.advice)
 		}
 	}
 }

@@ -19,8 +19,10 @@ func checkReplay(t *testing.T, what string, f *fixture, repeat func() response, 
 	t.Helper()
 	before := f.members[0].state.Read()
 	again := repeat()
-	if again.status != first.status || again.header.Get("Idempotency-Replayed") != "true" || first.header.Get("Idempotency-Replayed") != "" {
-		t.Errorf("%s: %d, replayed %q; then %d, replayed %q: %s", what, first.status, first.header.Get("Idempotency-Replayed"), again.status, again.header.Get("Idempotency-Replayed"), again.body)
+	if again.status != first.status || again.header.Get("Idempotency-Replayed") != "true" ||
+		first.header.Get("Idempotency-Replayed") != "" {
+		t.Errorf("%s: %d, replayed %q; then %d, replayed %q: %s", what, first.status,
+			first.header.Get("Idempotency-Replayed"), again.status, again.header.Get("Idempotency-Replayed"), again.body)
 		return
 	}
 	if a, b := first.header.Get("ETag"), again.header.Get("ETag"); a != b {
@@ -95,7 +97,8 @@ func TestIdempotency_KeyScope(t *testing.T) {
 	blue.with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/blue/rules", rule).want(201)
 	f.op().with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", other).want(201)
 	for _, bad := range []string{"", `""`, "a b", strings.Repeat("k", 129), "ä", `a\b`} {
-		if a := red.with("Idempotency-Key", bad).call("POST", "/v1/tenants/red/rules", rule).want(422); a.Field != "Idempotency-Key" || a.Kind != "invalid" {
+		if a := red.with("Idempotency-Key", bad).call("POST", "/v1/tenants/red/rules",
+			rule).want(422); a.Field != "Idempotency-Key" || a.Kind != "invalid" {
 			t.Errorf("%q: %s", bad, a.body)
 		}
 	}
@@ -118,7 +121,8 @@ func TestIdempotency_ReplaysAfterEffect(t *testing.T) {
 	gone.call("DELETE", path, nil).want(200)
 	f.lead("m2") // the key is replicated to every member
 	follower := f.at(1, red.token)
-	if a := follower.with("Idempotency-Key", "gone").call("DELETE", path, nil).want(200); a.header.Get("Idempotency-Replayed") != "true" {
+	if a := follower.with("Idempotency-Key", "gone").call("DELETE", path,
+		nil).want(200); a.header.Get("Idempotency-Replayed") != "true" {
 		t.Error("not replayed by the next leader")
 	}
 	again := follower.with("Idempotency-Key", "make").call("POST", "/v1/tenants/red/hosts", create).want(201)
@@ -145,7 +149,8 @@ func TestIdempotency_Concurrent(t *testing.T) {
 	responses := make(chan response, n)
 	for range n {
 		go func() {
-			responses <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", apiv1.TokenCreate{Comment: "one"})
+			responses <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens",
+				apiv1.TokenCreate{Comment: "one"})
 		}()
 	}
 	secrets, ids := map[string]bool{}, map[fleet.TokenID]bool{}
@@ -182,8 +187,10 @@ func TestProblem_TraceID(t *testing.T) {
 	f := open(t, 2)
 	const traceID = "0af7651916cd43dd8448eb211c80319c"
 	for i := range f.members { // on the leader and through a follower
-		a := f.at(i, f.operator).with("Traceparent", "00-"+traceID+"-b7ad6b7169203331-01").call("GET", "/v1/tenants/none", nil).want(404)
-		if got := a.header.Values("Traceparent"); a.TraceID != traceID || len(got) != 1 || !strings.HasPrefix(got[0], "00-"+traceID+"-") || strings.Contains(got[0], "b7ad6b7169203331") {
+		a := f.at(i, f.operator).with("Traceparent", "00-"+traceID+"-b7ad6b7169203331-01").call("GET",
+			"/v1/tenants/none", nil).want(404)
+		if got := a.header.Values("Traceparent"); a.TraceID != traceID || len(got) != 1 ||
+			!strings.HasPrefix(got[0], "00-"+traceID+"-") || strings.Contains(got[0], "b7ad6b7169203331") {
 			t.Errorf("member %d: trace %s, header %v", i+1, a.TraceID, got)
 		}
 	}

@@ -77,7 +77,8 @@ func (a *API) incidentShow(ctx context.Context, in *IDRead) (*Body[fleet.Inciden
 		i, ok = visibleIncident(ctx, i)
 	}
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "incident", "incident %.64s does not exist: see 'fleetctl incident list'", in.ID)
+		return nil, fleet.NewError(fleet.ErrNotFound, "incident",
+			"incident %.64s does not exist: see 'fleetctl incident list'", in.ID)
 	}
 	return &Body[fleet.Incident]{Body: i}, nil
 }

@@ -96,15 +96,20 @@ func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord,
 
 func (a *API) integrationView(i fleet.Integration) apiv1.IntegrationView {
 	p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
-	out := apiv1.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), ReplayProgress: p.Replay}
+	out := apiv1.IntegrationView{
+		Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision),
+		ReplayProgress: p.Replay,
+	}
 	if n := len(p.Deliveries); n > 0 {
 		out.Last = &p.Deliveries[n-1]
 	}
 	switch h := out.Health; {
 	case out.Status == "stopped":
-		out.Notice = fmt.Sprintf("delivery stopped at %s: %s; fix the problem, then run 'fleetctl integration enable %s'", h.Stopped.At.Format(time.RFC3339), h.Stopped.Reason, i.ID)
+		out.Notice = fmt.Sprintf("delivery stopped at %s: %s; fix the problem, then run 'fleetctl integration enable %s'",
+			h.Stopped.At.Format(time.RFC3339), h.Stopped.Reason, i.ID)
 	case out.Status == "failing" && out.Last != nil:
-		out.Notice = fmt.Sprintf("%d attempts failed since %s: %s; the next attempt is at %s", h.Failures, h.Since.Format(time.RFC3339), out.Last.Reason, h.RetryAt.Format(time.RFC3339))
+		out.Notice = fmt.Sprintf("%d attempts failed since %s: %s; the next attempt is at %s", h.Failures,
+			h.Since.Format(time.RFC3339), out.Last.Reason, h.RetryAt.Format(time.RFC3339))
 	}
 	return out
 }
@@ -164,7 +169,9 @@ func (a *API) integrationCreate(ctx context.Context, in *IntegrationCreateInput)
 }
 
 // putIntegration validates an integration, encrypts its secret and commits it.
-func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put command.Put, secret fleet.IntegrationSecret) (fleet.Integration, error) {
+func (a *API) putIntegration(
+	ctx context.Context, i fleet.IntegrationRecord, put command.Put, secret fleet.IntegrationSecret,
+) (fleet.Integration, error) {
 	if err := a.requireEventsRead(ctx); err != nil {
 		return fleet.Integration{}, err
 	}
@@ -173,7 +180,9 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 		return fleet.Integration{}, err
 	}
 	if target.Kind != i.Kind {
-		return fleet.Integration{}, fleet.Invalid("url", "the URL is for a %s receiver, but integration %s is of type %s: create a new integration", target.Kind, i.ID, i.Kind)
+		return fleet.Integration{}, fleet.Invalid("url",
+			"the URL is for a %s receiver, but integration %s is of type %s: create a new integration",
+			target.Kind, i.ID, i.Kind)
 	}
 	i.Target = target.Display
 	if err := i.Validate(); err != nil {
@@ -225,9 +234,11 @@ func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput)
 			return i.Integration, err
 		}
 		set(&secret.URL, in.Body.URL)
-		if target, err := fleet.ParseIntegrationTarget(secret.URL); err == nil && target.Display != i.Target && len(secret.Headers) > 0 && in.Body.Headers == nil {
+		if target, err := fleet.ParseIntegrationTarget(secret.URL); err == nil && target.Display != i.Target &&
+			len(secret.Headers) > 0 && in.Body.Headers == nil {
 			// Changing the URL must not leak the stored headers to a different server.
-			return i.Integration, fleet.Invalid("headers", "the headers of integration %s are for %s: set headers for the new server, or clear them", i.ID, i.Target)
+			return i.Integration, fleet.Invalid("headers",
+				"the headers of integration %s are for %s: set headers for the new server, or clear them", i.ID, i.Target)
 		}
 		set(&secret.Headers, in.Body.Headers)
 		set(&i.Spec, in.Body.Spec)
@@ -260,7 +271,8 @@ const maxSecretOverlap = 720 * time.Hour
 func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput) (*Body[apiv1.IntegrationCreated], error) {
 	overlap, err := time.ParseDuration(orDefault(in.Body.Overlap, "24h"))
 	if err != nil || overlap < 0 || overlap > maxSecretOverlap {
-		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap, maxSecretOverlap)
+		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap,
+			maxSecretOverlap)
 	}
 	k := delivery.NewSigningKey()
 	stored, err := server.RetryOnConflict(ctx, func() (fleet.Integration, error) {
@@ -277,11 +289,15 @@ func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput)
 		secret.Keys = append([]fleet.SigningKey{k}, secret.Keys...)
 		return a.putIntegration(ctx, i, server.PreconditionFor(ctx, i.Meta), secret)
 	})
-	return &Body[apiv1.IntegrationCreated]{Body: apiv1.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)}}, err
+	return &Body[apiv1.IntegrationCreated]{
+		Body: apiv1.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)},
+	}, err
 }
 
 func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.IntegrationDelete{Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: server.Precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.IntegrationDelete{
+		Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: server.Precondition(ctx).IfRevision,
+	})
 	return &Body[Empty]{}, err
 }
 
@@ -294,8 +310,15 @@ func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[apiv
 		return nil, err
 	}
 	start := a.o.Now()
-	out := delivery.Send(ctx, delivery.NewReceiver(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true}, start)
-	return &Body[apiv1.IntegrationTestResult]{Body: apiv1.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds()}}, nil
+	out := delivery.Send(ctx, delivery.NewReceiver(a.view(), i.Integration, secret),
+		delivery.Batch{
+			ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true,
+		}, start)
+	return &Body[apiv1.IntegrationTestResult]{
+		Body: apiv1.IntegrationTestResult{
+			OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds(),
+		},
+	}, nil
 }
 
 // IntegrationReplayInput is the request to replay past events.
@@ -320,7 +343,9 @@ func (a *API) integrationReplay(ctx context.Context, in *IntegrationReplayInput)
 		p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
 		at := slices.IndexFunc(p.Deliveries, func(d fleet.Delivery) bool { return d.ID == in.Body.Delivery })
 		if at < 0 {
-			return nil, fleet.NewError(fleet.ErrNotFound, "delivery", "integration %s has no record of that delivery: see 'fleetctl integration deliveries %s', or give a time with --since", i.ID, i.ID)
+			return nil, fleet.NewError(fleet.ErrNotFound, "delivery",
+				"integration %s has no record of that delivery: see 'fleetctl integration deliveries %s', or give a "+
+					"time with --since", i.ID, i.ID)
 		}
 		r.Since, r.Until = p.Deliveries[at].First, p.Deliveries[at].Last.Add(time.Nanosecond)
 	} else if in.Body.Since.IsZero() {

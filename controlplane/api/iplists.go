@@ -118,7 +118,10 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[apiv
 		if slices.ContainsFunc(cmd.Put, func(o command.ListPut) bool { return o.Target == target }) {
 			return nil, fleet.Invalid("put["+strconv.Itoa(i)+"].target", "%s is listed twice", target)
 		}
-		cmd.Put = append(cmd.Put, command.ListPut{Target: target, List: e.List, ExpiresAt: e.ExpiresAt.UTC(), Reason: orDefault(e.Reason, server.CallerOf(ctx).Reason)})
+		cmd.Put = append(cmd.Put, command.ListPut{
+			Target: target, List: e.List, ExpiresAt: e.ExpiresAt.UTC(),
+			Reason: orDefault(e.Reason, server.CallerOf(ctx).Reason),
+		})
 	}
 	for _, text := range in.Body.Remove {
 		target, err := fleet.ParseListTarget(text)
@@ -133,7 +136,9 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[apiv
 
 func (a *API) checkListExpiry(t time.Time) error {
 	if now := a.o.Now(); !t.IsZero() && (!t.After(now) || t.After(now.Add(fleet.MaxListTTL))) {
-		return fleet.Invalid("expires_at", "%s is in the past or more than ten years ahead: choose another time, or omit it for a permanent entry", t.UTC().Format(time.RFC3339))
+		return fleet.Invalid("expires_at",
+			"%s is in the past or more than ten years ahead: choose another time, or omit it for a permanent entry",
+			t.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -154,14 +159,19 @@ func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[apiv1.List
 	if err != nil {
 		return nil, fleet.Invalid("query.address", "%q is not an address such as 203.0.113.7", in.Address)
 	}
-	out, err := LookupAddress(a.view(), in.tenant(), addr, iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Datacenter}, a.o.Now())
+	out, err := LookupAddress(a.view(), in.tenant(), addr,
+		iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Datacenter}, a.o.Now())
 	return &Body[apiv1.ListCheckResult]{Body: out}, err
 }
 
 // LookupAddress returns the IP list that applies to addr and the matching entries and feeds. It scans them all, because
 // the nodes' lookup table does not record what matched. Location entries match only if place is set.
-func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (apiv1.ListCheckResult, error) {
-	out := apiv1.ListCheckResult{Address: addr.Unmap().String(), Location: place, Entries: []fleet.ListEntry{}, Feeds: []apiv1.FeedMatch{}}
+func LookupAddress(
+	v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time,
+) (apiv1.ListCheckResult, error) {
+	out := apiv1.ListCheckResult{
+		Address: addr.Unmap().String(), Location: place, Entries: []fleet.ListEntry{}, Feeds: []apiv1.FeedMatch{},
+	}
 	on := map[fleet.IPList]bool{}
 	for _, e := range v.ListEntriesOf(t) {
 		switch _, err := fleet.ParseListPrefix(e.Target); {
@@ -223,7 +233,8 @@ func (a *API) feedList(_ context.Context, in *TenantList) (*Body[apiv1.Page[flee
 func (a *API) feed(o TenantObject) (fleet.Feed, error) {
 	f, ok := a.view().Feed(o.tenant(), fleet.FeedName(o.ID))
 	if !ok {
-		return f, fleet.NewError(fleet.ErrNotFound, "feed", "feed %s does not exist: 'fleetctl iplist feeds' lists them", o.ID)
+		return f, fleet.NewError(fleet.ErrNotFound, "feed",
+			"feed %s does not exist: 'fleetctl iplist feeds' lists them", o.ID)
 	}
 	return f, nil
 }
@@ -286,7 +297,9 @@ type FeedPutInput struct {
 
 func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed], error) {
 	cmd := command.FeedPut{
-		Put: server.Precondition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List, ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, server.CallerOf(ctx).Reason), Chunks: in.Body.Chunks,
+		Put: server.Precondition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List,
+		ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, server.CallerOf(ctx).Reason),
+		Chunks: in.Body.Chunks,
 	}
 	if err := a.checkListExpiry(in.Body.ExpiresAt); err != nil {
 		return nil, err
@@ -322,7 +335,9 @@ func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed],
 }
 
 func (a *API) feedDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.FeedDelete{Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: server.Precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.FeedDelete{
+		Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: server.Precondition(ctx).IfRevision,
+	})
 	return &Body[Empty]{}, err
 }
 
@@ -372,7 +387,8 @@ type TriggerListInput struct {
 }
 
 func (a *API) triggerList(_ context.Context, in *TriggerListInput) (*Body[apiv1.Page[fleet.Trigger]], error) {
-	return page(a.view().TriggersOf(in.tenant()), fleet.MaxTriggers, func(t fleet.Trigger) string { return string(t.ID) }), nil
+	return page(a.view().TriggersOf(in.tenant()), fleet.MaxTriggers,
+		func(t fleet.Trigger) string { return string(t.ID) }), nil
 }
 
 // TriggerCreateInput is the request to create a trigger.
@@ -382,7 +398,10 @@ type TriggerCreateInput struct {
 }
 
 func (a *API) triggerCreate(ctx context.Context, in *TriggerCreateInput) (*Body[fleet.Trigger], error) {
-	t, err := propose[fleet.Trigger](ctx, a, command.TriggerPut{Put: command.Put{Create: true}, ID: orDefault(in.Body.ID, fleet.TriggerID(newID("trigger"))), Tenant: in.tenant(), Spec: in.Body.Spec})
+	t, err := propose[fleet.Trigger](ctx, a, command.TriggerPut{
+		Put: command.Put{Create: true}, ID: orDefault(in.Body.ID, fleet.TriggerID(newID("trigger"))),
+		Tenant: in.tenant(), Spec: in.Body.Spec,
+	})
 	return &Body[fleet.Trigger]{Body: t}, err
 }
 
@@ -395,7 +414,9 @@ func (a *API) triggerShow(_ context.Context, in *TenantObjectRead) (*Body[fleet.
 }
 
 func (a *API) triggerDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.TriggerDelete{ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.TriggerDelete{
+		ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision,
+	})
 	return &Body[Empty]{}, err
 }
 
@@ -419,7 +440,9 @@ func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[apiv
 		if err != nil {
 			return nil, err
 		}
-		out.Items = append(out.Items, apiv1.TriggerHit{Address: s.Address, Count: s.Count, Allowlisted: on.List == fleet.ListAllow})
+		out.Items = append(out.Items, apiv1.TriggerHit{
+			Address: s.Address, Count: s.Count, Allowlisted: on.List == fleet.ListAllow,
+		})
 	}
 	return &Body[apiv1.Page[apiv1.TriggerHit]]{Body: out}, nil
 }

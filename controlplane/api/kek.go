@@ -45,7 +45,9 @@ func (a *API) kekStatus(ctx context.Context) apiv1.KEKStatus {
 	c, _ := v.Cluster()
 	waiting := v.NotEncryptedWith(c.KEK())
 	members := v.Members()
-	s := apiv1.KEKStatus{ActiveKey: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]apiv1.KEKMember, len(members))}
+	s := apiv1.KEKStatus{
+		ActiveKey: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]apiv1.KEKMember, len(members)),
+	}
 	if s.Needed == nil {
 		s.Needed = []string{}
 	}
@@ -58,7 +60,8 @@ func (a *API) kekStatus(ctx context.Context) apiv1.KEKStatus {
 			case err != nil:
 				k.Unreachable, k.Detail = true, err.Error()
 			case len(k.Keys) == 0:
-				k.Detail = "has no key-encryption key: it votes and serves reads, but cannot issue certificates or encrypt secrets"
+				k.Detail = "has no key-encryption key: it votes and serves reads, but cannot issue certificates or " +
+					"encrypt secrets"
 			default:
 				k.Detail = describeMissingKeys(k.Keys, append(slices.Clone(s.Needed), s.ActiveKey))
 			}
@@ -92,14 +95,16 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[apiv1.KEKStatus
 	}
 	kek, ok := a.o.Keys.Sealer.(rotatableSealer)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key of this cluster is managed externally: rotate it there")
+		return nil, fleet.NewError(fleet.ErrConflict, "kek",
+			"the key-encryption key of this cluster is managed externally: rotate it there")
 	}
 	names := kek.Names()
 	newest := names[len(names)-1]
 	s := a.kekStatus(ctx)
 	if s.ActiveKey == newest {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s is already active and the leader %s has no newer key: add one with 'controlplane kek add', copy "+
-			"the file to every member, and restart them", newest, a.o.Member)
+		return nil, fleet.NewError(fleet.ErrConflict, "kek",
+			"%s is already active and the leader %s has no newer key: add one with 'controlplane kek add', copy "+
+				"the file to every member, and restart them", newest, a.o.Member)
 	}
 	members, err := checkMembersHaveKey(s, newest)
 	if err != nil {
@@ -133,10 +138,14 @@ func checkMembersHaveKey(s apiv1.KEKStatus, name string) ([]fleet.MemberID, erro
 		}
 	}
 	if len(without) > 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s is not on every member: %s could no longer decrypt secrets; copy kek_file to them and restart them", name, strings.Join(without, ", "))
+		return nil, fleet.NewError(fleet.ErrConflict, "kek",
+			"%s is not on every member: %s could no longer decrypt secrets; copy kek_file to them and restart them",
+			name, strings.Join(without, ", "))
 	}
 	if len(unreachable) > 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "cannot verify that unreachable members %s have %s: start them, or remove them from the cluster", strings.Join(unreachable, ", "), name)
+		return nil, fleet.NewError(fleet.ErrConflict, "kek",
+			"cannot verify that unreachable members %s have %s: start them, or remove them from the cluster",
+			strings.Join(unreachable, ", "), name)
 	}
 	return all, nil
 }
@@ -148,8 +157,9 @@ func (a *API) checkSnapshotKeys(ctx context.Context, from *state.View) error {
 	for _, name := range from.NotEncryptedWith(c.KEK()).Keys() {
 		for _, m := range s.Members {
 			if len(m.Keys) > 0 && !slices.Contains(m.Keys, name) {
-				return fleet.NewError(fleet.ErrConflict, "kek", "the snapshot has secrets encrypted with %s, which member %s does not have: add it to kek_file on "+
-					"every member, restart them, and restore again", name, m.Member)
+				return fleet.NewError(fleet.ErrConflict, "kek",
+					"the snapshot has secrets encrypted with %s, which member %s does not have: add it to kek_file on "+
+						"every member, restart them, and restore again", name, m.Member)
 			}
 		}
 	}

@@ -31,7 +31,8 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 		return f.kek.Names(), nil
 	})
 	before := f.entries()
-	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, newest+" is not on every member: m2 could no longer decrypt") {
+	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail,
+		newest+" is not on every member: m2 could no longer decrypt") {
 		t.Error(p.Detail)
 	}
 	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
@@ -40,7 +41,8 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 		}
 		return f.kek.Names(), nil
 	})
-	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, "m3") || !strings.Contains(p.Detail, "unreachable") {
+	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, "m3") ||
+		!strings.Contains(p.Detail, "unreachable") {
 		t.Error(p.Detail)
 	}
 	if f.entries() != before {
@@ -49,7 +51,9 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
 	want := apiv1.KEKStatus{ActiveKey: old, Needed: []string{}, Members: []apiv1.KEKMember{
-		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 is unreachable"},
+		{Member: "m1", Keys: []string{old, newest}},
+		{Member: "m2", Keys: []string{old, newest}},
+		{Member: "m3", Unreachable: true, Detail: "m3 is unreachable"},
 	}}
 	if diff := cmp.Diff(want, s); diff != "" {
 		t.Error(diff)
@@ -78,10 +82,12 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 		t.Error(diff)
 	}
 	last := f.audit()[len(f.audit())-1]
-	if last.Operation != "kek_rotate" || !strings.Contains(string(last.After), newest) || strings.Contains(string(last.After), "ciphertext") {
+	if last.Operation != "kek_rotate" || !strings.Contains(string(last.After), newest) ||
+		strings.Contains(string(last.After), "ciphertext") {
 		t.Errorf("%+v", last)
 	}
-	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, "controlplane kek add") {
+	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail,
+		"controlplane kek add") {
 		t.Error(p.Detail)
 	}
 }
@@ -90,11 +96,15 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 func (f *fixture) order() {
 	f.t.Helper()
 	f.tenant("acme", fleet.SecurityEdge)
-	f.propose(command.HostPut{Put: command.Put{Create: true}, Name: "www.acme.example", Tenant: "acme", Label: "l1", Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
+	f.propose(command.HostPut{
+		Put: command.Put{Create: true}, Name: "www.acme.example", Tenant: "acme", Label: "l1",
+		Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+	})
 	sealed, err := f.kek.Seal([]byte("key"), keyring.CertKeyAAD("acme", "www.acme.example", "spki", 1))
 	must(f.t, err)
 	f.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: "o1", Host: "www.acme.example", Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki",
+		Order: fleet.Order{ID: "o1", Host: "www.acme.example", Tenant: "acme", Generation: 1, State: fleet.OrderQueued},
+		Key:   sealed, SPKI: "spki",
 	}})
 }
 
@@ -111,7 +121,8 @@ func TestKEKStatus_Pending(t *testing.T) {
 	})
 	var s apiv1.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
+	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" ||
+		!strings.Contains(s.Members[1].Detail, "lacks "+old) {
 		t.Errorf("%+v", s)
 	}
 	if next, err := f.kek.Seal(nil, nil); err != nil || next.Key != newest {
@@ -153,9 +164,11 @@ func TestRestore_RequiresOldKEK(t *testing.T) {
 		return f.kek.Names(), nil
 	})
 	restore := func(status int) response {
-		return f.op().with("Content-Digest", digestOf(snap)).with("Edgefleet-Statement", f.statement(2)).call("POST", "/v1/cluster/restores", string(snap)).want(status)
+		return f.op().with("Content-Digest", digestOf(snap)).with("Edgefleet-Statement", f.statement(2)).call("POST",
+			"/v1/cluster/restores", string(snap)).want(status)
 	}
-	if p := restore(409); !strings.Contains(p.Detail, old) || !strings.Contains(p.Detail, "member m2 does not have: add it to kek_file") {
+	if p := restore(409); !strings.Contains(p.Detail, old) ||
+		!strings.Contains(p.Detail, "member m2 does not have: add it to kek_file") {
 		t.Error(p.Detail)
 	}
 	f.setMemberKEKs(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })

@@ -35,7 +35,8 @@ func TestCallerLimiter_Rate(t *testing.T) {
 	f.limit(server.Limits{Rate: 1, Burst: 20})
 	spend(f.at(0, red), 20)
 	got := f.at(0, red).call("GET", "/v1/whoami", nil).want(429)
-	if after, err := strconv.Atoi(got.header.Get("Retry-After")); got.Kind != "rate_limited" || err != nil || after < 1 || !strings.Contains(got.Detail, "api_rate") {
+	if after, err := strconv.Atoi(got.header.Get("Retry-After")); got.Kind != "rate_limited" || err != nil ||
+		after < 1 || !strings.Contains(got.Detail, "api_rate") {
 		t.Errorf("got %s, Retry-After %q", got.body, got.header.Get("Retry-After"))
 	}
 	for range 40 { // flood from a node and from anonymous callers
@@ -76,7 +77,8 @@ func TestCallerLimiter_Concurrency(t *testing.T) {
 		go func() { ended <- f.at(0, red).call("GET", "/v1/whoami", nil).status }()
 		<-started
 	}
-	if got := f.at(0, red).call("GET", "/v1/whoami?consistency=stale", nil).want(429); got.header.Get("Retry-After") == "" || !strings.Contains(got.Detail, "api_concurrency") {
+	if got := f.at(0, red).call("GET", "/v1/whoami?consistency=stale",
+		nil).want(429); got.header.Get("Retry-After") == "" || !strings.Contains(got.Detail, "api_concurrency") {
 		t.Errorf("got %s", got.body)
 	}
 	f.op().call("GET", "/v1/tenants?consistency=stale", nil).want(200)
@@ -150,7 +152,8 @@ func TestNodeLimiter_ReservesCapacity(t *testing.T) {
 	}
 	for name, got := range rejected {
 		after, err := strconv.Atoi(got.header.Get("Retry-After"))
-		if got.status != http.StatusServiceUnavailable || got.Kind != "unavailable" || err != nil || after < 1 || after > 5 || !strings.Contains(got.Detail, "limit 4") {
+		if got.status != http.StatusServiceUnavailable || got.Kind != "unavailable" || err != nil || after < 1 ||
+			after > 5 || !strings.Contains(got.Detail, "limit 4") {
 			t.Errorf("%s: %d, Retry-After %q: %s", name, got.status, got.header.Get("Retry-After"), got.body)
 		}
 	}
@@ -158,7 +161,8 @@ func TestNodeLimiter_ReservesCapacity(t *testing.T) {
 	f.op().call("GET", "/v1/nodes", nil).want(200)
 	rec := httptest.NewRecorder()
 	f.members[0].tel.Handler().ServeHTTP(rec, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
-	if want := "edgefleet_api_node_requests_rejected_total " + strconv.Itoa(len(rejected)); !strings.Contains(rec.Body.String(), want) {
+	if want := "edgefleet_api_node_requests_rejected_total " +
+		strconv.Itoa(len(rejected)); !strings.Contains(rec.Body.String(), want) {
 		t.Errorf("the metrics lack %q", want)
 	}
 	release()

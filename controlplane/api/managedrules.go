@@ -63,7 +63,8 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[api
 // to some member.
 func (a *API) checkNewRules(ctx context.Context, published, next release.Published) error {
 	for _, r := range next.Rules {
-		if old, _ := published.RulesRelease(r.Version); old.RulesRelease == r.RulesRelease || next.DeployableRules(r.Version) == nil {
+		if old, _ := published.RulesRelease(r.Version); old.RulesRelease == r.RulesRelease ||
+			next.DeployableRules(r.Version) == nil {
 			continue
 		}
 		if err := a.checkRules(ctx, r.Digest); err != nil {

@@ -63,13 +63,15 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	op.call("POST", "/v1/releases", withRules(t, repo, "2.0.0", "not rules")).want(422)
 	op.call("POST", "/v1/releases", repo).want(200)
 	f.at(0, f.tenant("acme", fleet.SecurityEdge)).call("GET", "/v1/rulesets", nil).want(403)
-	if got := op.call("GET", "/v1/release-files/"+string(fleet.DigestOf([]byte(one))), nil).want(200); string(got.body) != one {
+	if got := op.call("GET", "/v1/release-files/"+string(fleet.DigestOf([]byte(one))),
+		nil).want(200); string(got.body) != one {
 		t.Errorf("downloaded %q, want %q", got.body, one)
 	}
 
 	f.node("n1", 1)
 	start := func(version string) response {
-		return op.call("POST", "/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
+		return op.call("POST", "/v1/rollouts",
+			apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
 	}
 	start("2.0.0").want(404)
 	start(fleet.BuiltIn).want(409)
@@ -81,12 +83,16 @@ func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	start("1.10.0").want(201).into(&started)
 	f.activate(started.ID)
 	for _, s := range []fleet.NodeUpdateState{fleet.NodeUpdateStaged, fleet.NodeUpdateLeased} {
-		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: s}}}
+		c := fleet.RolloutChange{
+			RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive},
+			NodeUpdates:     []fleet.NodeUpdate{{Node: "n1", State: s}},
+		}
 		f.propose(command.NodeRolloutAdvance{ID: started.ID, Change: c})
 	}
 	var list apiv1.Page[apiv1.ManagedRelease]
 	op.call("GET", "/v1/rulesets", nil).want(200).into(&list)
-	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].CanaryGroups) != 1 || len(list.Items[1].CanaryGroups) != 0 {
+	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].CanaryGroups) != 1 ||
+		len(list.Items[1].CanaryGroups) != 0 {
 		t.Errorf("%+v", list.Items)
 	}
 

@@ -47,7 +47,8 @@ func (a *API) masks(tenant fleet.TenantID, extra *fleet.RuleSpec) (*mask.Set, er
 	}
 	if extra != nil {
 		if extra.Kind != fleet.RuleSensitiveData {
-			return nil, fleet.Invalid("spec.kind", "a mask is a rule of kind %s, not %q", fleet.RuleSensitiveData, string(extra.Kind))
+			return nil, fleet.Invalid("spec.kind", "a mask is a rule of kind %s, not %q", fleet.RuleSensitiveData,
+				string(extra.Kind))
 		}
 		if err := rules.Validate(*extra); err != nil {
 			return nil, err
@@ -79,7 +80,9 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[apiv1.MaskTe
 	_, _ = a.hostOfSample(in.tenant(), &q) // masks can be tested before the host exists
 	req := q.Parse(inspectedBodyBytes)
 	m := set.Apply(req)
-	out := apiv1.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
+	out := apiv1.MaskTestResult{
+		Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points(),
+	}
 	if out.MaskedPoints == nil {
 		out.MaskedPoints = []string{}
 	}
@@ -157,7 +160,9 @@ func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[apiv1.Dat
 // countEvents counts the tenant's hits in the last week.
 func (a *API) countEvents(ctx context.Context, t fleet.TenantID) (apiv1.DataCount, error) {
 	out := apiv1.DataCount{Unit: "hits of the last 7 days"}
-	p, err := a.o.Events.Aggregate(ctx, events.Aggregation{Tenant: t, Select: []string{"count"}, Since: a.o.Now().Add(-impactDays * 24 * time.Hour)})
+	p, err := a.o.Events.Aggregate(ctx, events.Aggregation{
+		Tenant: t, Select: []string{"count"}, Since: a.o.Now().Add(-impactDays * 24 * time.Hour),
+	})
 	if err != nil {
 		return out, err
 	}

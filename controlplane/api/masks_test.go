@@ -21,16 +21,24 @@ import (
 func TestMaskTest(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{
+		ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}},
+	}).want(201)
 	candidate := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: `K-\d+`}
-	in := apiv1.MaskTest{Spec: candidate, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
+	in := apiv1.MaskTest{
+		Spec: candidate, Request: sample.Request{
+			Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{},
+		},
+	}
 	var got apiv1.MaskTestResult
 	acme.call("POST", "/v1/tenants/acme/masks/test", in).want(200).into(&got)
 	by := map[string]string{}
 	for _, v := range got.Values {
 		by[v.Point] = v.By
 	}
-	for point, want := range map[string]string{"get.kunde": "mine", "get.token": "default", "action_name": "tried", "header.HOST": ""} {
+	for point, want := range map[string]string{
+		"get.kunde": "mine", "get.token": "default", "action_name": "tried", "header.HOST": "",
+	} {
 		if by[point] != want {
 			t.Errorf("%s is hidden by %q, want %q", point, by[point], want)
 		}
@@ -64,12 +72,16 @@ func ids(p apiv1.Page[apiv1.RuleView]) (out []fleet.RuleID) {
 func TestMaskCoverage(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts",
+		apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	field := func(name string) fleet.ParameterUsage {
 		return fleet.ParameterUsage{Point: fleet.Point{{"post"}, {"form_urlencoded", name}}, Words: 7}
 	}
 	login := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUsage{
-		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUsage{field("user"), field("password"), field("birthDate")}},
+		{
+			Method: "POST", Path: "/login", Requests: 7,
+			Parameters: []fleet.ParameterUsage{field("user"), field("password"), field("birthDate")},
+		},
 	}}
 	f.members[0].usage.Put(login)
 	f.members[0].usage.Put(login) // a second report adds up
@@ -82,10 +94,14 @@ func TestMaskCoverage(t *testing.T) {
 		return got
 	}
 	got := coverage()
-	if got.Endpoints != 1 || got.Requests != 14 || len(got.Gaps) != 1 || got.Gaps[0].Name != "birthDate" || got.Gaps[0].Path != "/login" {
+	if got.Endpoints != 1 || got.Requests != 14 || len(got.Gaps) != 1 || got.Gaps[0].Name != "birthDate" ||
+		got.Gaps[0].Path != "/login" {
 		t.Errorf("%+v", got)
 	}
-	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "birthDate"}}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules",
+		apiv1.RuleCreate{
+			Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "birthDate"}}},
+		}).want(201)
 	if got := coverage(); len(got.Gaps) > 0 {
 		t.Errorf("with a mask: %+v", got.Gaps)
 	}
@@ -120,7 +136,8 @@ func jsonFields(prefix string, t reflect.Type, to map[string]bool) {
 
 func TestDataManifest_CoversAllFields(t *testing.T) {
 	for class, messages := range map[string][]any{
-		fleet.DataEvents: {fleet.EventMessage{}}, fleet.DataUsage: {fleet.HostUsage{}}, fleet.DataCounts: {fleet.RateCount{}}, fleet.DataStatus: {fleet.Report{}},
+		fleet.DataEvents: {fleet.EventMessage{}}, fleet.DataUsage: {fleet.HostUsage{}},
+		fleet.DataCounts: {fleet.RateCount{}}, fleet.DataStatus: {fleet.Report{}},
 		fleet.DataContent: {fleet.BlobRequest{}}, fleet.DataIdentity: {fleet.EnrollRequest{}, fleet.RenewRequest{}},
 	} {
 		has, named := map[string]bool{}, map[string]bool{}
@@ -143,20 +160,30 @@ func TestDataManifest_CoversAllFields(t *testing.T) {
 func TestDataManifest_CountsAndSuggestions(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts",
+		apiv1.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
 	f.members[0].usage.Put(fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUsage{
-		{Method: "POST", Path: "/reply", Requests: 90, Parameters: []fleet.ParameterUsage{{Point: fleet.Point{{"post"}, {"form_urlencoded", "text"}}, Texts: 90}}},
+		{
+			Method: "POST", Path: "/reply", Requests: 90,
+			Parameters: []fleet.ParameterUsage{{Point: fleet.Point{{"post"}, {"form_urlencoded", "text"}}, Texts: 90}},
+		},
 	}})
-	for i, text := range []string{"select a chair from the list", "the union is at the table", "order by phone, or by letter", "drop it on the table, please"} {
+	for i, text := range []string{
+		"select a chair from the list", "the union is at the table", "order by phone, or by letter",
+		"drop it on the table, please",
+	} {
 		must(t, f.members[0].events.Put(t.Context(), []fleet.Event{{
-			ID: fleet.NewEventID("n1", "b", uint64(i+1)), NodeID: "n1", Boot: "b", Seq: uint64(i + 1), Time: time.Now(), Tenant: "acme", Host: "www.acme.example", Type: fleet.AttackSQLi,
-			Status: fleet.Monitored, Mode: fleet.ModeMonitoring, Method: "POST", Path: "/reply", Point: "post.form_urlencoded.text", Rules: []fleet.MatchedRule{{ID: "942100"}}, ResponseStatus: 200,
+			ID: fleet.NewEventID("n1", "b", uint64(i+1)), NodeID: "n1", Boot: "b", Seq: uint64(i + 1), Time: time.Now(),
+			Tenant: "acme", Host: "www.acme.example", Type: fleet.AttackSQLi,
+			Status: fleet.Monitored, Mode: fleet.ModeMonitoring, Method: "POST", Path: "/reply",
+			Point: "post.form_urlencoded.text", Rules: []fleet.MatchedRule{{ID: "942100"}}, ResponseStatus: 200,
 			ClientIP: "203.0.113." + string(rune('1'+i)), Payloads: []string{text},
 		}}))
 	}
 	var got apiv1.DataManifest
 	acme.call("GET", "/v1/tenants/acme/data-manifest", nil).want(200).into(&got)
-	if got.Count(fleet.DataEvents).Count != 4 || got.Count(fleet.DataUsage).Count != 1 || len(got.Classes) != len(fleet.DataClasses) {
+	if got.Count(fleet.DataEvents).Count != 4 || got.Count(fleet.DataUsage).Count != 1 ||
+		len(got.Classes) != len(fleet.DataClasses) {
 		t.Errorf("%+v", got)
 	}
 
@@ -165,7 +192,8 @@ func TestDataManifest_CountsAndSuggestions(t *testing.T) {
 	if len(advice.Items) != 1 || advice.Events != 4 || advice.Items[0].BlastRadius.Events != 4 {
 		t.Fatalf("%+v", advice)
 	}
-	acme.call("POST", "/v1/tenants/acme/rules", apiv1.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules",
+		apiv1.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)
 	acme.call("GET", "/v1/tenants/acme/rules/suggestions", nil).want(200).into(&advice)
 	if len(advice.Items) != 0 {
 		t.Errorf("an accepted suggestion was repeated: %+v", advice.Items)

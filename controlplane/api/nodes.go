@@ -77,7 +77,8 @@ func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[apiv1.Page
 	nodes := v.NodesAfter(in.Cursor, in.Limit+1)
 	if t := server.CallerOf(ctx).Token; t.Party() == fleet.Client || in.Overdue {
 		nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool {
-			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) || in.Overdue && !a.nodeView(n, releases).Overdue()
+			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) ||
+				in.Overdue && !a.nodeView(n, releases).Overdue()
 		})
 	}
 	views := make([]apiv1.NodeView, len(nodes))
@@ -115,7 +116,9 @@ func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[apiv1.NodeView], 
 // nodeView adds the update and patch status to a node.
 func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) apiv1.NodeView {
 	g, _ := a.view().Group(n.Spec.Group)
-	return apiv1.NodeView{Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now())}
+	return apiv1.NodeView{
+		Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now()),
+	}
 }
 
 // NodeUpdateInput is the request to update a node.
@@ -254,7 +257,9 @@ func (a *API) groupRekey(ctx context.Context, in *GroupRekeyInput) (*Body[fleet.
 	if err := a.authorizeGroup(ctx, fleet.DutyOperating, name); err != nil {
 		return nil, err
 	}
-	b := command.GroupRekey{Group: name, From: a.view().Epoch(name).Number, Cause: fleet.EpochRekey, Certificates: !in.Body.EpochOnly}
+	b := command.GroupRekey{
+		Group: name, From: a.view().Epoch(name).Number, Cause: fleet.EpochRekey, Certificates: !in.Body.EpochOnly,
+	}
 	e, err := propose[fleet.GroupEpoch](ctx, a, b)
 	return &Body[fleet.GroupEpoch]{Body: e}, err
 }

@@ -21,8 +21,14 @@ func TestGroupOwner_RejectsOtherTenants(t *testing.T) {
 	op := f.op()
 	for _, tt := range []struct{ name, method, path, body, want string }{
 		{"create with the default form", "POST", "/v1/tenants", `{"id":"x","group":"hy"}`, "belongs to tenant hy"},
-		{"create with the same form", "POST", "/v1/tenants", `{"id":"x","group":"hy","form":"hybrid"}`, "belongs to tenant hy"},
-		{"create a hybrid tenant in the default group", "POST", "/v1/tenants", `{"id":"x","form":"hybrid"}`, "fleetctl group add NAME --form hybrid"},
+		{
+			"create with the same form", "POST", "/v1/tenants", `{"id":"x","group":"hy","form":"hybrid"}`,
+			"belongs to tenant hy",
+		},
+		{
+			"create a hybrid tenant in the default group", "POST", "/v1/tenants", `{"id":"x","form":"hybrid"}`,
+			"fleetctl group add NAME --form hybrid",
+		},
 		{"move into the group", "PATCH", "/v1/tenants/other", `{"group":"hy","form":"hybrid"}`, "belongs to tenant hy"},
 		{"change only the form", "PATCH", "/v1/tenants/hy", `{"form":"security_edge"}`, "has the form hybrid"},
 		{"give the group to the vendor", "PUT", "/v1/groups/hy", `{"form":"security_edge"}`, "cannot change"},
@@ -80,28 +86,33 @@ func TestGroupRekey(t *testing.T) {
 	f.order()
 	certificate := func(order fleet.OrderID, generation uint64) command.CertificateCommit {
 		return command.CertificateCommit{Order: order, Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{
-			Host: "www.acme.example", Tenant: "acme", Generation: generation, SPKI: "spki", Chain: "chain", NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour),
+			Host: "www.acme.example", Tenant: "acme", Generation: generation, SPKI: "spki", Chain: "chain",
+			NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour),
 		}}}
 	}
 	f.propose(certificate("o1", 1))
 	shown, err := f.kek.Seal([]byte("key"), nil)
 	must(t, err)
 	f.propose(command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: fleet.OriginCert{
-		Host: "www.acme.example", Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, Chain: "chain", SPKI: "spki", NotAfter: time.Now().Add(24 * time.Hour),
+		Host: "www.acme.example", Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, Chain: "chain",
+		SPKI: "spki", NotAfter: time.Now().Add(24 * time.Hour),
 	}, Key: shown}})
 	var k apiv1.GroupKeys
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
-	if k.Number != 1 || k.Cause != fleet.EpochFirst || k.Waiting != 0 || len(k.Origins) != 0 || !k.Next.Equal(k.Since.Add(fleet.EpochLifetime)) {
+	if k.Number != 1 || k.Cause != fleet.EpochFirst || k.Waiting != 0 || len(k.Origins) != 0 ||
+		!k.Next.Equal(k.Since.Add(fleet.EpochLifetime)) {
 		t.Errorf("%+v", k)
 	}
 
 	// Rekey through a follower.
-	f.at(1, f.operator).with("Edgefleet-Reason", "n7 was stolen").call("POST", "/v1/groups/default/rekey", apiv1.GroupRekey{}).want(200)
+	f.at(1, f.operator).with("Edgefleet-Reason", "n7 was stolen").call("POST", "/v1/groups/default/rekey",
+		apiv1.GroupRekey{}).want(200)
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
 	if k.Number != 2 || k.Cause != fleet.EpochRekey || k.Waiting != 1 || k.RekeyedAt.IsZero() {
 		t.Errorf("%+v", k)
 	}
-	if d := cmp.Diff([]apiv1.OriginKey{{Tenant: "acme", Host: "www.acme.example", Origin: "https://203.0.113.1"}}, k.Origins); d != "" {
+	if d := cmp.Diff([]apiv1.OriginKey{{Tenant: "acme", Host: "www.acme.example", Origin: "https://203.0.113.1"}},
+		k.Origins); d != "" {
 		t.Errorf("exposed origin certificates (-want +got):\n%s", d)
 	}
 	last := f.audit()[len(f.audit())-1]
@@ -118,7 +129,8 @@ func TestGroupRekey(t *testing.T) {
 	sealed, err := f.kek.Seal([]byte("next"), nil)
 	must(t, err)
 	f.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: "o2", Host: "www.acme.example", Tenant: "acme", Generation: 2, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki",
+		Order: fleet.Order{ID: "o2", Host: "www.acme.example", Tenant: "acme", Generation: 2, State: fleet.OrderQueued},
+		Key:   sealed, SPKI: "spki",
 	}})
 	f.propose(certificate("o2", 2))
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
@@ -145,11 +157,24 @@ func TestNodeList_OverduePatches(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
 		f.node(id, byte(i+1))
 		days := []int{40, 40, 1}[i]
-		system := fleet.NodeSystem{OS: "debian 12", Counted: true, Security: fleet.PendingUpdates{Count: 2, Since: time.Now().UTC().AddDate(0, 0, -days)}}
-		f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Supervisor: &fleet.SupervisorReport{System: system}}}}})
+		system := fleet.NodeSystem{
+			OS: "debian 12", Counted: true,
+			Security: fleet.PendingUpdates{Count: 2, Since: time.Now().UTC().AddDate(0, 0, -days)},
+		}
+		f.propose(command.NodesReport{
+			Reports: []command.NodeReport{
+				{
+					ID: id, Observed: fleet.NodeObserved{
+						State: fleet.NodeUp, Supervisor: &fleet.SupervisorReport{System: system},
+					},
+				},
+			},
+		})
 	}
 	client1 := f.groupOf("hybrid", fleet.Hybrid, "n2", "n3")
-	for token, want := range map[string]map[fleet.NodeID]fleet.Party{f.op().token: {"n1": fleet.Vendor, "n2": fleet.Client}, client1: {"n2": fleet.Client}} {
+	for token, want := range map[string]map[fleet.NodeID]fleet.Party{
+		f.op().token: {"n1": fleet.Vendor, "n2": fleet.Client}, client1: {"n2": fleet.Client},
+	} {
 		var late apiv1.Page[apiv1.NodeView]
 		f.at(0, token).call("GET", "/v1/nodes?overdue=true", nil).want(200).into(&late)
 		got := map[fleet.NodeID]fleet.Party{}

@@ -167,7 +167,11 @@ func TestOpenAPI_IsCurrent(t *testing.T) {
 }
 
 // changesNothing lists the non-GET operations that record no audit entry. Crashes are recorded by their drill.
-var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "release-upload"}
+var changesNothing = []string{
+	"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact",
+	"mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses",
+	"member-crash", "release-upload",
+}
 
 func TestOpenAPI_OperationMetadata(t *testing.T) {
 	_, d := spec(t)
@@ -185,7 +189,10 @@ func TestOpenAPI_OperationMetadata(t *testing.T) {
 			if _, ok := fleet.DutyByID(fleet.DutyID(op.Duty)); !ok {
 				t.Errorf("%s: unknown duty %q", what, op.Duty)
 			}
-			if special, ok := map[string]fleet.Permission{"a node's certificate": fleet.PermNode, "a member's certificate": fleet.PermMember, "nothing": fleet.PermPublic}[op.Scope]; ok {
+			if special, ok := map[string]fleet.Permission{
+				"a node's certificate": fleet.PermNode, "a member's certificate": fleet.PermMember,
+				"nothing": fleet.PermPublic,
+			}[op.Scope]; ok {
 				if fleet.Permission(op.Permission) != special {
 					t.Errorf("%s: permission %q does not fit %s", what, op.Permission, op.Scope)
 				}
@@ -201,7 +208,10 @@ func TestOpenAPI_OperationMetadata(t *testing.T) {
 			} else if _, ok := op.Security[0][security]; !ok && security != "" {
 				t.Errorf("%s: scope %q, security %v", what, op.Scope, op.Security)
 			}
-			if strings.Contains(op.Scope, "tenant's") != strings.Contains(path, "{tenant}") && !slices.Contains([]string{"tenant-update", "tenant-delete", "tenant-quarantine", "tenant-unquarantine"}, op.ID) {
+			if strings.Contains(op.Scope, "tenant's") != strings.Contains(path,
+				"{tenant}") && !slices.Contains([]string{
+				"tenant-update", "tenant-delete", "tenant-quarantine", "tenant-unquarantine",
+			}, op.ID) {
 				t.Errorf("%s: scope %q does not fit the path", what, op.Scope)
 			}
 			unaudited := method == "get" || slices.Contains(changesNothing, op.ID)
@@ -217,7 +227,8 @@ func checkResponses(t *testing.T, what string, op operationSpec) {
 	t.Helper()
 	for code, r := range op.Responses {
 		for ct, content := range r.Content {
-			if (code >= "4") != (ct == "application/problem+json") || code >= "4" && content.Schema.Ref != "#/components/schemas/Problem" {
+			if (code >= "4") != (ct == "application/problem+json") ||
+				code >= "4" && content.Schema.Ref != "#/components/schemas/Problem" {
 				t.Errorf("%s: %s is %s %s", what, code, ct, content.Schema.Ref)
 			}
 		}

@@ -118,8 +118,13 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 	op := f.op()
 	var tenantToken, operatorToken, left apiv1.TokenCreated
 	var nodeJoin, memberJoin apiv1.JoinTokenCreated
-	rule := apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x+", AttackType: fleet.AttackCustom}}
-	m9 := fleet.Member{ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5", Format: command.Format}
+	rule := apiv1.RuleCreate{
+		ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x+", AttackType: fleet.AttackCustom},
+	}
+	m9 := fleet.Member{
+		ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4",
+		DNS: "192.0.2.9:5", Format: command.Format,
+	}
 	moved := m9
 	moved.DNS = "192.0.2.9:53"
 	red := func() testClient { return f.at(0, tenantToken.Secret) }
@@ -141,70 +146,186 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		body         any
 		into         any
 	}{
-		{"group-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT", "/v1/groups/eu", fleet.GroupSpec{Form: fleet.Hybrid}, nil},
+		{
+			"group-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT", "/v1/groups/eu",
+			fleet.GroupSpec{Form: fleet.Hybrid},
+			nil,
+		},
 		{"tenant-create", nil, "POST", "/v1/tenants", apiv1.TenantCreate{ID: "red"}, nil},
 		{"tenant-update", nil, "PATCH", "/v1/tenants/red", map[string]any{"name": "Red"}, nil},
 		{"token-create", nil, "POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}, &tenantToken},
 		{"operator-token-create", nil, "POST", "/v1/tokens", apiv1.TokenCreate{}, &operatorToken},
 		{"operator-token-delete", nil, "DELETE", "/v1/tokens/OPERATOR", nil, nil},
-		{"operator-user-create", nil, "POST", "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"administrator"}}, nil},
+		{
+			"operator-user-create", nil, "POST", "/v1/users",
+			apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"administrator"}},
+			nil,
+		},
 		{"operator-user-update", nil, "PATCH", "/v1/users/alice", map[string]any{"name": "Alice"}, nil},
 		{"operator-user-disable", nil, "POST", "/v1/users/alice/disable", nil, nil},
 		{"operator-user-enable", nil, "POST", "/v1/users/alice/enable", nil, nil},
 		{"operator-user-delete", nil, "DELETE", "/v1/users/alice", nil, nil},
-		{"operator-role-create", nil, "POST", "/v1/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}, nil},
+		{
+			"operator-role-create", nil, "POST", "/v1/roles",
+			apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}},
+			nil,
+		},
 		{"operator-role-delete", nil, "DELETE", "/v1/roles/r", nil, nil},
 		{"access-update", nil, "PATCH", "/v1/access", map[string]any{"max_token_days": 30}, nil},
-		{"user-create", nil, "POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "carol", Roles: []fleet.RoleName{"analyst"}}, nil},
+		{
+			"user-create", nil, "POST", "/v1/tenants/red/users",
+			apiv1.UserCreate{ID: "carol", Roles: []fleet.RoleName{"analyst"}},
+			nil,
+		},
 		{"user-update", nil, "PATCH", "/v1/tenants/red/users/carol", map[string]any{"name": "Carol"}, nil},
 		{"user-disable", red, "POST", "/v1/tenants/red/users/carol/disable", nil, nil},
 		{"user-enable", red, "POST", "/v1/tenants/red/users/carol/enable", nil, nil},
 		{"user-delete", red, "DELETE", "/v1/tenants/red/users/carol", nil, nil},
-		{"role-create", red, "POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}, nil},
+		{
+			"role-create", red, "POST", "/v1/tenants/red/roles",
+			apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}},
+			nil,
+		},
 		{"role-delete", red, "DELETE", "/v1/tenants/red/roles/r", nil, nil},
 		{"token-rotate", red, "POST", "/v1/whoami/rotate", apiv1.TokenRotate{}, &tenantToken},
-		{"cluster-settle", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/settle", apiv1.Settle{Index: 1}, nil},
-		{"cluster-token-uses", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/token-uses", apiv1.TokenUses{Uses: []apiv1.TokenUse{}}, nil},
-		{"host-create", nil, "POST", "/v1/tenants/red/hosts", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}, nil},
+		{
+			"cluster-settle", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST",
+			"/v1/cluster/settle",
+			apiv1.Settle{Index: 1},
+			nil,
+		},
+		{
+			"cluster-token-uses", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST",
+			"/v1/cluster/token-uses",
+			apiv1.TokenUses{Uses: []apiv1.TokenUse{}},
+			nil,
+		},
+		{
+			"host-create", nil, "POST", "/v1/tenants/red/hosts",
+			apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}},
+			nil,
+		},
 		{"host-update", nil, "PATCH", "/v1/tenants/red/hosts/a.example.com", map[string]any{"mode": "block"}, nil},
 		{"host-check", nil, "POST", "/v1/tenants/red/hosts/a.example.com/check", nil, nil},
 		{"origin-certificate-set", nil, "POST", "/v1/tenants/red/hosts/a.example.com/origins/certificate", func() any {
 			cert, key := clientCert(t, nil)
 			return apiv1.OriginCertSet{Origin: "https://203.0.113.9", Certificate: cert, Key: key}
 		}, nil},
-		{"origin-certificate-delete", nil, "POST", "/v1/tenants/red/hosts/a.example.com/origins/certificate/delete", apiv1.OriginCertDelete{Origin: "https://203.0.113.9"}, nil},
+		{
+			"origin-certificate-delete", nil, "POST", "/v1/tenants/red/hosts/a.example.com/origins/certificate/delete",
+			apiv1.OriginCertDelete{Origin: "https://203.0.113.9"},
+			nil,
+		},
 		{"cert-upload", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate", func() any {
 			chain, _, key := newUploadCert(t, "a.example.com", 60*24*time.Hour)
 			return apiv1.CertificateUpload{Certificate: chain, Key: key}
 		}, nil},
 		{"cert-remove", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate/remove", nil, nil},
-		{"cert-renew", f.afterIssuance("red", "a.example.com", op), "POST", "/v1/tenants/red/hosts/a.example.com/certificate/renew", nil, nil},
-		{"cert-revoke", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate/revoke", apiv1.CertificateRevoke{}, nil},
+		{
+			"cert-renew", f.afterIssuance("red", "a.example.com", op), "POST",
+			"/v1/tenants/red/hosts/a.example.com/certificate/renew", nil, nil,
+		},
+		{
+			"cert-revoke", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate/revoke",
+			apiv1.CertificateRevoke{},
+			nil,
+		},
 		{"rule-create", nil, "POST", "/v1/tenants/red/rules", rule, nil},
 		{"rule-test", nil, "POST", "/v1/tenants/red/rules/test", apiv1.RuleTest{URL: "https://a.example.com/?q=xx"}, nil},
-		{"rule-update", func() testClient { return op.with("If-Match", "*") }, "PUT", "/v1/tenants/red/rules/r1", apiv1.RuleUpdate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "yy", AttackType: fleet.AttackCustom}}, nil},
-		{"rule-explain", nil, "POST", "/v1/tenants/red/rules/explain", apiv1.RuleExplain{Request: sample.Request{Host: "a.example.com"}}, nil},
-		{"rule-impact", nil, "POST", "/v1/tenants/red/rules/impact", apiv1.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}}, nil},
-		{"mask-test", nil, "POST", "/v1/tenants/red/masks/test", apiv1.MaskTest{Request: sample.Request{Host: "www.red.example"}}, nil},
-		{"rule-import", nil, "POST", "/v1/tenants/red/rules/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{{ID: "r2", RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock}}}}, nil},
+		{
+			"rule-update", func() testClient { return op.with("If-Match", "*") }, "PUT", "/v1/tenants/red/rules/r1",
+			apiv1.RuleUpdate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "yy", AttackType: fleet.AttackCustom}},
+			nil,
+		},
+		{
+			"rule-explain", nil, "POST", "/v1/tenants/red/rules/explain",
+			apiv1.RuleExplain{Request: sample.Request{Host: "a.example.com"}},
+			nil,
+		},
+		{
+			"rule-impact", nil, "POST", "/v1/tenants/red/rules/impact",
+			apiv1.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}},
+			nil,
+		},
+		{
+			"mask-test", nil, "POST", "/v1/tenants/red/masks/test",
+			apiv1.MaskTest{Request: sample.Request{Host: "www.red.example"}},
+			nil,
+		},
+		{
+			"rule-import", nil, "POST",
+			"/v1/tenants/red/rules/import",
+			apiv1.RuleImport{
+				Rules: []apiv1.RuleEntry{{ID: "r2", RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock}}},
+			},
+			nil,
+		},
 		{"rule-delete", nil, "DELETE", "/v1/tenants/red/rules/r1", nil, nil},
 		{"canary-set", nil, "POST", "/v1/groups/default/canary", apiv1.CanarySet{BakeSeconds: 5}, nil},
 		{"tenant-quarantine", nil, "POST", "/v1/tenants/red/quarantine", nil, nil},
 		{"tenant-unquarantine", nil, "POST", "/v1/tenants/red/unquarantine", nil, nil},
-		{"iplist-change", nil, "POST", "/v1/tenants/red/iplists/entries", apiv1.ListsChange{Put: []apiv1.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}}, nil},
-		{"feed-stage", nil, "POST", "/v1/tenants/red/iplists/feeds/f1/chunks", apiv1.FeedChunks{Chunks: iplist.Split([]netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")})}, nil},
-		{"feed-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT", "/v1/tenants/red/iplists/feeds/f1", apiv1.FeedWrite{List: fleet.ListDeny, Prefixes: []string{"192.0.2.0/24"}}, nil},
+		{
+			"iplist-change", nil, "POST", "/v1/tenants/red/iplists/entries",
+			apiv1.ListsChange{Put: []apiv1.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}},
+			nil,
+		},
+		{
+			"feed-stage", nil, "POST", "/v1/tenants/red/iplists/feeds/f1/chunks",
+			apiv1.FeedChunks{Chunks: iplist.Split([]netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")})},
+			nil,
+		},
+		{
+			"feed-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT",
+			"/v1/tenants/red/iplists/feeds/f1",
+			apiv1.FeedWrite{List: fleet.ListDeny, Prefixes: []string{"192.0.2.0/24"}},
+			nil,
+		},
 		{"feed-delete", nil, "DELETE", "/v1/tenants/red/iplists/feeds/f1", nil, nil},
-		{"trigger-create", nil, "POST", "/v1/tenants/red/triggers", apiv1.TriggerCreate{ID: "t1", Spec: fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600}}, nil},
-		{"trigger-test", nil, "POST", "/v1/tenants/red/triggers/test", apiv1.TriggerTest{Spec: fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, Notify: true}}, nil},
+		{
+			"trigger-create", nil, "POST",
+			"/v1/tenants/red/triggers",
+			apiv1.TriggerCreate{
+				ID: "t1", Spec: fleet.TriggerSpec{
+					Count: fleet.CountHits, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600,
+				},
+			},
+			nil,
+		},
+		{
+			"trigger-test", nil, "POST",
+			"/v1/tenants/red/triggers/test",
+			apiv1.TriggerTest{
+				Spec: fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, Notify: true},
+			},
+			nil,
+		},
 		{"trigger-delete", nil, "DELETE", "/v1/tenants/red/triggers/t1", nil, nil},
-		{"integration-create", nil, "POST", "/v1/tenants/red/integrations", apiv1.IntegrationCreate{ID: "siem", URL: "https://203.0.113.9/hook"}, nil},
-		{"integration-update", nil, "PATCH", "/v1/tenants/red/integrations/siem", apiv1.IntegrationUpdate{Spec: &fleet.IntegrationSpec{Format: fleet.FormatOCSF, Disabled: true}}, nil},
+		{
+			"integration-create", nil, "POST", "/v1/tenants/red/integrations",
+			apiv1.IntegrationCreate{ID: "siem", URL: "https://203.0.113.9/hook"},
+			nil,
+		},
+		{
+			"integration-update", nil, "PATCH", "/v1/tenants/red/integrations/siem",
+			apiv1.IntegrationUpdate{Spec: &fleet.IntegrationSpec{Format: fleet.FormatOCSF, Disabled: true}},
+			nil,
+		},
 		{"integration-rotate", nil, "POST", "/v1/tenants/red/integrations/siem/rotate", apiv1.IntegrationRotate{}, nil},
-		{"integration-replay", nil, "POST", "/v1/tenants/red/integrations/siem/replay", apiv1.ReplayRequest{Since: time.Now().Add(-time.Hour)}, nil},
-		{"integration-test", func() testClient { return f.closedTarget("red", op) }, "POST", "/v1/tenants/red/integrations/closed/test", nil, nil},
+		{
+			"integration-replay", nil, "POST", "/v1/tenants/red/integrations/siem/replay",
+			apiv1.ReplayRequest{Since: time.Now().Add(-time.Hour)},
+			nil,
+		},
+		{
+			"integration-test", func() testClient { return f.closedTarget("red", op) }, "POST",
+			"/v1/tenants/red/integrations/closed/test", nil, nil,
+		},
 		{"integration-delete", nil, "DELETE", "/v1/tenants/red/integrations/siem", nil, nil},
-		{"killswitch-on", nil, "POST", "/v1/killswitches", apiv1.KillSwitchCreate{Type: fleet.KillEngine, ExpiresAt: time.Now().Add(time.Hour)}, nil},
+		{
+			"killswitch-on", nil, "POST", "/v1/killswitches",
+			apiv1.KillSwitchCreate{Type: fleet.KillEngine, ExpiresAt: time.Now().Add(time.Hour)},
+			nil,
+		},
 		{"killswitch-off", nil, "DELETE", "/v1/killswitches/engine", nil, nil},
 		{"join-token-create", nil, "POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}, &nodeJoin},
 		{"edge-enroll", func() testClient { return f.at(0, "") }, "POST", "/v1/edge/enroll", func() any {
@@ -230,11 +351,20 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		{"node-revoke", nil, "DELETE", "/v1/nodes/n1", nil, nil},
 		{"join-token-create", nil, "POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinMember}, &memberJoin},
 		{"cluster-join", func() testClient { return f.at(0, "") }, "POST", "/v1/cluster/join", func() any {
-			return apiv1.MemberJoin{Token: memberJoin.Secret, Member: m9, CSR: csr(t), APICSR: csr(t), Sent: enrollment(t, "").Sent}
+			return apiv1.MemberJoin{
+				Token: memberJoin.Secret, Member: m9, CSR: csr(t), APICSR: csr(t), Sent: enrollment(t, "").Sent,
+			}
 		}, nil},
-		{"cluster-announce", func() testClient { return f.at(0, "", f.memberCert("m9")) }, "POST", "/v1/cluster/announce", moved, nil},
+		{
+			"cluster-announce", func() testClient { return f.at(0, "", f.memberCert("m9")) }, "POST",
+			"/v1/cluster/announce", moved, nil,
+		},
 		{"cluster-member-remove", nil, "DELETE", "/v1/cluster/members/m9", nil, nil},
-		{"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader", apiv1.LeaderTransfer{Reason: "work on the host"}, nil},
+		{
+			"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader",
+			apiv1.LeaderTransfer{Reason: "work on the host"},
+			nil,
+		},
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
 		{"release-publish", nil, "POST", "/v1/releases", func() any {
@@ -244,7 +374,12 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		}, nil},
 		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
 		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", apiv1.ReleasePromote{}, nil},
-		{"tenant-update-policy", func() testClient { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/update-policy", fleet.UpdatePolicy{Ring: 1}, nil},
+		{
+			"tenant-update-policy", func() testClient { return red().with("If-Match", "*") }, "PUT",
+			"/v1/tenants/red/update-policy",
+			fleet.UpdatePolicy{Ring: 1},
+			nil,
+		},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {
 			p := fleet.DefaultRolloutPolicy()
 			p.AllowOutage = true
@@ -254,18 +389,39 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 			f.supervisedNode("n7", 7)
 			return op
 		}, "POST", "/v1/rollouts/plan", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}, nil},
-		{"rollout-start", nil, "POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}, &started},
+		{
+			"rollout-start", nil, "POST", "/v1/rollouts",
+			apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}},
+			&started,
+		},
 		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", apiv1.RolloutAction{Action: "abort"}, nil},
 		{"node-upgrade", func() testClient {
 			f.supervisedNode("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
 		}, "POST", "/v1/nodes/upgrade", apiv1.NodeUpgrade{Nodes: []fleet.NodeID{"n8"}, AllowOutage: true}, nil},
-		{"edge-supervisor-report", func() testClient { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/supervisor", fleet.SupervisorReport{}, nil},
+		{
+			"edge-supervisor-report", func() testClient { return f.at(0, "", f.nodeCert("n7")) }, "POST",
+			"/v1/edge/supervisor",
+			fleet.SupervisorReport{},
+			nil,
+		},
 		{"freeze-create", nil, "POST", "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}, &frozen},
 		{"freeze-delete", nil, "DELETE", "/v1/freezes/FREEZE", nil, nil},
-		{"incident-open", nil, "POST", "/v1/incidents", fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, HoldsRollouts: true}, &incident},
-		{"incident-advance", nil, "POST", "/v1/incidents/INCIDENT/state", apiv1.IncidentAdvance{State: fleet.IncidentResolved}, nil},
-		{"finding-add", nil, "POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}, nil},
+		{
+			"incident-open", nil, "POST", "/v1/incidents",
+			fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, HoldsRollouts: true},
+			&incident,
+		},
+		{
+			"incident-advance", nil, "POST", "/v1/incidents/INCIDENT/state",
+			apiv1.IncidentAdvance{State: fleet.IncidentResolved},
+			nil,
+		},
+		{
+			"finding-add", nil, "POST", "/v1/release-findings",
+			apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical},
+			nil,
+		},
 		{"finding-close", nil, "POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil, nil},
 		{"release-end", nil, "POST", "/v1/releases/1.0.0/end-of-life", apiv1.ReleaseEndOfLife{At: time.Now()}, nil},
 		{"group-rekey", nil, "POST", "/v1/groups/default/rekey", apiv1.GroupRekey{}, nil},
@@ -277,8 +433,15 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 			f.finishDeletions()
 			return op
 		}, "DELETE", "/v1/tenants/red", nil, nil},
-		{"drill-start", nil, "POST", "/v1/drills", apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &drill},
-		{"member-crash", nil, "POST", "/v1/cluster/members/m1/crash", func() any { return apiv1.MemberCrash{Drill: drill.ID} }, nil},
+		{
+			"drill-start", nil, "POST", "/v1/drills",
+			apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true},
+			&drill,
+		},
+		{
+			"member-crash", nil, "POST", "/v1/cluster/members/m1/crash",
+			func() any { return apiv1.MemberCrash{Drill: drill.ID} }, nil,
+		},
 		{"drill-update", nil, "PATCH", "/v1/drills/DRILL", func() any { return apiv1.DrillUpdate{Drill: drill} }, nil},
 		{"incarnation-start", nil, "POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: f.signed(2)}, nil},
 		{"snapshot-restore", func() testClient {
@@ -292,7 +455,8 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		if late, ok := body.(func() any); ok {
 			body = late()
 		}
-		path := strings.NewReplacer("OPERATOR", string(operatorToken.ID), "TENANT", string(tenantToken.ID), "DRILL", drill.ID, "ROLLOUT", string(started.ID), "FREEZE", frozen.ID, "INCIDENT", incident.ID).Replace(step.path)
+		path := strings.NewReplacer("OPERATOR", string(operatorToken.ID), "TENANT", string(tenantToken.ID), "DRILL",
+			drill.ID, "ROLLOUT", string(started.ID), "FREEZE", frozen.ID, "INCIDENT", incident.ID).Replace(step.path)
 		before := len(f.audit())
 		caller = caller.with("Idempotency-Key", fmt.Sprintf("key-%d", len(f.audit())))
 		caller = caller.with("Edgefleet-Reason", "ticket 7")
@@ -306,10 +470,12 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 		var names []string
 		for _, e := range f.audit()[before:] {
 			names = append(names, e.Operation)
-			if e.Name == "" || e.Source == "" || e.RequestID != got.header.Get("X-Request-Id") || e.Reason != "ticket 7" && step.id != "cluster-transfer-leader" {
+			if e.Name == "" || e.Source == "" || e.RequestID != got.header.Get("X-Request-Id") ||
+				e.Reason != "ticket 7" && step.id != "cluster-transfer-leader" {
 				t.Errorf("%s: entry lacks the actor, request ID or reason: %+v", step.id, e)
 			}
-			if raw := string(e.Before) + string(e.After); strings.Contains(strings.ReplaceAll(raw, "state_hash", ""), "hash") || strings.Contains(raw, "secret") {
+			if raw := string(e.Before) + string(e.After); strings.Contains(strings.ReplaceAll(raw, "state_hash", ""),
+				"hash") || strings.Contains(raw, "secret") {
 				t.Errorf("%s: entry contains secrets: %s", step.id, raw)
 			}
 		}
@@ -390,7 +556,8 @@ func TestTenant_CannotAllowPrivateOrigins(t *testing.T) {
 	f.op().call("PATCH", "/v1/tenants/red", `{"allowed_origins":["10.0.0.0/33"]}`).want(422)
 	f.op().call("PATCH", "/v1/tenants/red", `{"allowed_origins":["10.0.0.0/8"]}`).want(200)
 	red.call("POST", "/v1/tenants/red/hosts", private).want(201)
-	red.call("POST", "/v1/tenants/red/hosts", `{"name":"b.example.com","origins":[{"url":"http://169.254.169.254"}]}`).want(422)
+	red.call("POST", "/v1/tenants/red/hosts",
+		`{"name":"b.example.com","origins":[{"url":"http://169.254.169.254"}]}`).want(422)
 }
 
 func TestHostDelete_ProtectsLiveTraffic(t *testing.T) {

@@ -99,7 +99,8 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 		if err != nil {
 			return fleet.OriginCert{}, fmt.Errorf("encrypt key: %w", err)
 		}
-		return propose[fleet.OriginCert](ctx, a, command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: encrypted}})
+		return propose[fleet.OriginCert](ctx, a,
+			command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: encrypted}})
 	})
 	return &Body[fleet.OriginCert]{Body: c}, err
 }
@@ -115,7 +116,8 @@ func (a *API) originCertDelete(ctx context.Context, in *OriginCertDeleteInput) (
 	if err != nil {
 		return nil, err
 	}
-	c, err := propose[fleet.OriginCert](ctx, a, command.OriginCertDelete{Host: h.Name, Tenant: h.Tenant, Origin: in.Body.Origin})
+	c, err := propose[fleet.OriginCert](ctx, a,
+		command.OriginCertDelete{Host: h.Name, Tenant: h.Tenant, Origin: in.Body.Origin})
 	return &Body[fleet.OriginCert]{Body: c}, err
 }
 
@@ -179,15 +181,18 @@ func parseOriginCert(in apiv1.OriginCertSet, now time.Time) (fleet.OriginCert, [
 	}
 	pair, err := tls.X509KeyPair([]byte(text), []byte(in.Key))
 	if err != nil {
-		return fleet.OriginCert{}, nil, fleet.Invalid("key", "the private key does not match the first certificate (%.80s): provide a matching pair, with the leaf certificate first", leaf.Subject)
+		return fleet.OriginCert{}, nil, fleet.Invalid("key",
+			"the private key does not match the first certificate (%.80s): provide a matching pair, with the leaf "+
+				"certificate first", leaf.Subject)
 	}
 	if err := checkLeaf(leaf, now); err != nil {
 		return fleet.OriginCert{}, nil, err
 	}
 	for i, c := range chain[1:] {
 		if err := chain[i].CheckSignatureFrom(c); err != nil {
-			return fleet.OriginCert{}, nil, fleet.Invalid("certificate", "certificate %d (%.80s) did not sign the preceding certificate (%.80s): order the chain from leaf to "+
-				"root and remove unrelated certificates", i+2, c.Subject, chain[i].Subject)
+			return fleet.OriginCert{}, nil, fleet.Invalid("certificate",
+				"certificate %d (%.80s) did not sign the preceding certificate (%.80s): order the chain from leaf to "+
+					"root and remove unrelated certificates", i+2, c.Subject, chain[i].Subject)
 		}
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
@@ -195,7 +200,10 @@ func parseOriginCert(in apiv1.OriginCertSet, now time.Time) (fleet.OriginCert, [
 		return fleet.OriginCert{}, nil, fleet.Invalid("key", "unsupported private key type: use RSA, ECDSA or Ed25519")
 	}
 	sum := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
-	c := fleet.OriginCert{Origin: in.Origin, Chain: text, SPKI: hex.EncodeToString(sum[:]), Serial: leaf.SerialNumber.Text(16), NotBefore: leaf.NotBefore.UTC(), NotAfter: leaf.NotAfter.UTC()}
+	c := fleet.OriginCert{
+		Origin: in.Origin, Chain: text, SPKI: hex.EncodeToString(sum[:]), Serial: leaf.SerialNumber.Text(16),
+		NotBefore: leaf.NotBefore.UTC(), NotAfter: leaf.NotAfter.UTC(),
+	}
 	c.Subject, c.Issuer = certNames(leaf)
 	return c, der, nil
 }
@@ -207,13 +215,18 @@ func parseChain(text string) (chain []*x509.Certificate, clean string, err error
 		var block *pem.Block
 		switch block, rest = pem.Decode(rest); {
 		case block == nil:
-			return nil, "", fleet.Invalid("certificate", "unexpected data after %d certificates: provide PEM certificates, which begin with -----BEGIN CERTIFICATE-----", len(chain))
+			return nil, "", fleet.Invalid("certificate",
+				"unexpected data after %d certificates: provide PEM certificates, which begin with -----BEGIN CERTIFICATE-----",
+				len(chain))
 		case strings.Contains(block.Type, "PRIVATE KEY"):
-			return nil, "", fleet.Invalid("certificate", "the certificates include a private key: provide it separately as the key")
+			return nil, "", fleet.Invalid("certificate",
+				"the certificates include a private key: provide it separately as the key")
 		case block.Type != "CERTIFICATE":
-			return nil, "", fleet.Invalid("certificate", "unexpected PEM block %.40q: provide only CERTIFICATE blocks", block.Type)
+			return nil, "", fleet.Invalid("certificate", "unexpected PEM block %.40q: provide only CERTIFICATE blocks",
+				block.Type)
 		case len(chain) == maxOriginChain:
-			return nil, "", fleet.NewError(fleet.ErrTooLarge, "certificate", "the chain has more than %d certificates: include only the leaf and its intermediates", maxOriginChain)
+			return nil, "", fleet.NewError(fleet.ErrTooLarge, "certificate",
+				"the chain has more than %d certificates: include only the leaf and its intermediates", maxOriginChain)
 		}
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
@@ -223,7 +236,8 @@ func parseChain(text string) (chain []*x509.Certificate, clean string, err error
 		_ = pem.Encode(&out, &pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes}) // buffer writes never fail
 	}
 	if len(chain) == 0 {
-		return nil, "", fleet.Invalid("certificate", "no certificate found: provide one in PEM, which begins with -----BEGIN CERTIFICATE-----")
+		return nil, "", fleet.Invalid("certificate",
+			"no certificate found: provide one in PEM, which begins with -----BEGIN CERTIFICATE-----")
 	}
 	return chain, out.String(), nil
 }
@@ -238,8 +252,9 @@ func checkKey(text string) error {
 	case block == nil:
 		return fleet.Invalid("key", "no PEM private key found: it begins with -----BEGIN PRIVATE KEY-----")
 	case block.Type == "ENCRYPTED PRIVATE KEY" || block.Headers["DEK-Info"] != "":
-		return fleet.Invalid("key", "the private key is encrypted with a passphrase: decrypt it first ('openssl pkey -in FILE -out "+
-			"FILE.plain'); the control plane stores it encrypted")
+		return fleet.Invalid("key",
+			"the private key is encrypted with a passphrase: decrypt it first ('openssl pkey -in FILE -out "+
+				"FILE.plain'); the control plane stores it encrypted")
 	case !strings.HasSuffix(block.Type, "PRIVATE KEY"):
 		return fleet.Invalid("key", "the key file contains a %.40q: provide the private key", block.Type)
 	}
@@ -250,28 +265,36 @@ func checkKey(text string) error {
 func checkLeaf(leaf *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(leaf.NotAfter):
-		return fleet.Invalid("certificate", "the certificate (%.80s) expired at %s: provide a valid certificate", leaf.Subject, leaf.NotAfter.UTC().Format(time.RFC3339))
+		return fleet.Invalid("certificate", "the certificate (%.80s) expired at %s: provide a valid certificate",
+			leaf.Subject, leaf.NotAfter.UTC().Format(time.RFC3339))
 	case now.Add(fleet.MaxClockSkew).Before(leaf.NotBefore):
-		return fleet.Invalid("certificate", "the certificate (%.80s) is not valid before %s: upload it after that time", leaf.Subject, leaf.NotBefore.UTC().Format(time.RFC3339))
+		return fleet.Invalid("certificate", "the certificate (%.80s) is not valid before %s: upload it after that time",
+			leaf.Subject, leaf.NotBefore.UTC().Format(time.RFC3339))
 	case leaf.IsCA:
-		return fleet.Invalid("certificate", "the first certificate (%.80s) is a CA certificate: put the leaf certificate first", leaf.Subject)
+		return fleet.Invalid("certificate",
+			"the first certificate (%.80s) is a CA certificate: put the leaf certificate first", leaf.Subject)
 	}
 	client := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageClientAuth || u == x509.ExtKeyUsageAny }
 	if (len(leaf.ExtKeyUsage) > 0 || len(leaf.UnknownExtKeyUsage) > 0) && !slices.ContainsFunc(leaf.ExtKeyUsage, client) {
-		return fleet.Invalid("certificate", "the certificate (%.80s) is not valid for client authentication: reissue it with the extended key usage clientAuth", leaf.Subject)
+		return fleet.Invalid("certificate",
+			"the certificate (%.80s) is not valid for client authentication: reissue it with the extended key usage clientAuth",
+			leaf.Subject)
 	}
 	switch k := leaf.PublicKey.(type) {
 	case *rsa.PublicKey:
 		if n := k.N.BitLen(); n < minRSABits {
-			return fleet.Invalid("certificate", "the certificate (%.80s) has an RSA key of %d bits: the minimum is %d", leaf.Subject, n, minRSABits)
+			return fleet.Invalid("certificate", "the certificate (%.80s) has an RSA key of %d bits: the minimum is %d",
+				leaf.Subject, n, minRSABits)
 		}
 	case *ecdsa.PublicKey:
 		if k.Curve == elliptic.P224() {
-			return fleet.Invalid("certificate", "the certificate (%.80s) has a key on P-224: use P-256, P-384, Ed25519 or RSA", leaf.Subject)
+			return fleet.Invalid("certificate",
+				"the certificate (%.80s) has a key on P-224: use P-256, P-384, Ed25519 or RSA", leaf.Subject)
 		}
 	case ed25519.PublicKey:
 	default:
-		return fleet.Invalid("certificate", "the certificate (%.80s) has an unsupported key type: use P-256, P-384, Ed25519 or RSA", leaf.Subject)
+		return fleet.Invalid("certificate",
+			"the certificate (%.80s) has an unsupported key type: use P-256, P-384, Ed25519 or RSA", leaf.Subject)
 	}
 	return nil
 }

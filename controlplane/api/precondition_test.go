@@ -15,13 +15,18 @@ import (
 
 // takesNoCondition lists the mutations that need no If-Match. Revocations must succeed despite concurrent changes, and
 // roles are immutable.
-var takesNoCondition = []string{"user-delete", "operator-user-delete", "role-delete", "operator-role-delete", "token-delete", "operator-token-delete", "node-revoke", "cluster-member-remove", "killswitch-off", "freeze-delete"}
+var takesNoCondition = []string{
+	"user-delete", "operator-user-delete", "role-delete", "operator-role-delete", "token-delete",
+	"operator-token-delete", "node-revoke", "cluster-member-remove", "killswitch-off", "freeze-delete",
+}
 
 func TestPrecondition_Declared(t *testing.T) {
 	_, d := spec(t)
 	for path, methods := range d.Paths {
 		for method, op := range methods {
-			conditional := slices.ContainsFunc(op.Parameters, func(p parameter) bool { return p.Name == "If-Match" && p.In == "header" })
+			conditional := slices.ContainsFunc(op.Parameters, func(p parameter) bool {
+				return p.Name == "If-Match" && p.In == "header"
+			})
 			want := slices.Contains([]string{"put", "patch", "delete"}, method) && !slices.Contains(takesNoCondition, op.ID)
 			if conditional != want {
 				t.Errorf("%s %s: If-Match %t, want %t", method, path, conditional, want)
@@ -34,8 +39,9 @@ func TestPrecondition_Declared(t *testing.T) {
 		}
 	}
 	for path, tagged := range map[string]bool{
-		"/v1/tenants/{tenant}": true, "/v1/tenants/{tenant}/hosts/{host}": true, "/v1/nodes/{id}": true, "/v1/tenants/{tenant}/rules/{id}": true,
-		"/v1/groups/{name}": true, "/v1/tenants": false, "/v1/whoami": false,
+		"/v1/tenants/{tenant}": true, "/v1/tenants/{tenant}/hosts/{host}": true, "/v1/nodes/{id}": true,
+		"/v1/tenants/{tenant}/rules/{id}": true,
+		"/v1/groups/{name}":               true, "/v1/tenants": false, "/v1/whoami": false,
 	} {
 		if _, ok := d.Paths[path]["get"].Responses["200"].Headers["ETag"]; ok != tagged {
 			t.Errorf("%s: ETag described %t, want %t", path, ok, tagged)
@@ -47,9 +53,13 @@ func TestPrecondition_IfMatch(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	f.node("n1", 1)
-	red.call("POST", "/v1/tenants/red/hosts", apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}).want(201)
+	red.call("POST", "/v1/tenants/red/hosts",
+		apiv1.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}).want(201)
 	op := f.op()
-	op.call("POST", "/v1/tenants/red/rules", apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}).want(201)
+	op.call("POST", "/v1/tenants/red/rules",
+		apiv1.RuleCreate{
+			ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom},
+		}).want(201)
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/g1", `{"form":"hybrid"}`).want(200)
 	for _, test := range []struct{ method, path, body string }{
 		{"PATCH", "/v1/tenants/red", `{"name":"new"}`},
@@ -69,7 +79,8 @@ func TestPrecondition_IfMatch(t *testing.T) {
 		if tag != fmt.Sprintf(`"%d"`, object.Revision) || object.Revision == 0 {
 			t.Errorf("%s: ETag %s of revision %d", what, tag, object.Revision)
 		}
-		if p := op.without("If-Match").call(test.method, test.path, test.body).want(428); p.Kind != "precondition_required" || p.Field != "If-Match" {
+		if p := op.without("If-Match").call(test.method, test.path,
+			test.body).want(428); p.Kind != "precondition_required" || p.Field != "If-Match" {
 			t.Errorf("%s: %s", what, p.body)
 		}
 		for _, bad := range []string{"17", `W/"17"`, `"17","18"`, `"x"`, `"0"`, `"-1"`, `"`} {
@@ -77,7 +88,8 @@ func TestPrecondition_IfMatch(t *testing.T) {
 				t.Errorf("%s: %s", what, p.body)
 			}
 		}
-		if p := op.with("If-Match", `"1"`).call(test.method, test.path, test.body).want(412); p.Kind != "changed" || !strings.Contains(p.Detail, "reload it and retry") {
+		if p := op.with("If-Match", `"1"`).call(test.method, test.path, test.body).want(412); p.Kind != "changed" ||
+			!strings.Contains(p.Detail, "reload it and retry") {
 			t.Errorf("%s: %s", what, p.body)
 		}
 		if diff := cmp.Diff(string(read.body), string(op.call("GET", test.path, nil).body)); diff != "" {

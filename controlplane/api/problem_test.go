@@ -29,48 +29,80 @@ func TestProblem_AllErrors(t *testing.T) {
 		kind   string
 		field  string
 	}{
-		"no token":                      {anonymous.call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"no token and a bad body":       {anonymous.call("POST", "/v1/tenants", `{`), 401, "unauthenticated", "token"},
-		"an unknown token":              {f.at(0, "eft1.tok-1.secret").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"wrong secret":                  {f.at(0, red+"x").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"empty secret":                  {f.at(0, red[:strings.LastIndex(red, ".")+1]).call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"no token but basic auth":       {anonymous.with("Authorization", "Basic eA==").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"tenant's token":                {f.at(0, red).call("GET", "/v1/groups", nil), 403, "denied", ""},
-		"denied before validation":      {f.at(0, red).call("POST", "/v1/tenants", `{"nope":1}`), 403, "denied", ""},
-		"another tenant":                {f.at(0, red).call("GET", "/v1/tenants/blue/hosts", nil), 404, "not_found", "tenant"},
-		"unknown object":                {op.call("GET", "/v1/nodes/n1", nil), 404, "not_found", "node"},
-		"unknown path":                  {op.call("GET", "/v1/nothing", nil), 404, "not_found", "path"},
-		"outside of the API":            {anonymous.call("GET", "/", nil), 404, "not_found", "path"},
-		"trailing slash":                {op.call("GET", "/v1/nodes/", nil), 404, "not_found", "path"},
-		"double slash":                  {op.call("GET", "/v1//nodes", nil), 404, "not_found", "path"},
-		"path with dots":                {op.call("GET", "/v1/tenants/../nodes", nil), 404, "not_found", "path"},
-		"wrong method":                  {op.call("PUT", "/v1/nodes", nil), 405, "not_found", "method"},
-		"made-up method":                {op.call("BREW", "/v1/nodes", nil), 405, "not_found", "method"},
-		"duplicate object":              {op.call("POST", "/v1/tenants", `{"id":"red"}`), 409, "conflict", ""},
-		"oversized body":                {op.call("POST", "/v1/tenants", `{"id":"`+strings.Repeat("x", 1<<20)+`"}`), 413, "too_large", "body"},
-		"oversized chunked body":        {op.call("POST", "/v1/tenants", io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20+1)))), 413, "too_large", "body"},
-		"another content type":          {op.with("Content-Type", "text/plain").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
-		"a form":                        {op.with("Content-Type", "application/x-www-form-urlencoded").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
+		"no token":                {anonymous.call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"no token and a bad body": {anonymous.call("POST", "/v1/tenants", `{`), 401, "unauthenticated", "token"},
+		"an unknown token": {
+			f.at(0, "eft1.tok-1.secret").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token",
+		},
+		"wrong secret": {f.at(0, red+"x").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"empty secret": {
+			f.at(0, red[:strings.LastIndex(red, ".")+1]).call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token",
+		},
+		"no token but basic auth": {
+			anonymous.with("Authorization", "Basic eA==").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token",
+		},
+		"tenant's token":           {f.at(0, red).call("GET", "/v1/groups", nil), 403, "denied", ""},
+		"denied before validation": {f.at(0, red).call("POST", "/v1/tenants", `{"nope":1}`), 403, "denied", ""},
+		"another tenant": {
+			f.at(0, red).call("GET", "/v1/tenants/blue/hosts", nil), 404, "not_found", "tenant",
+		},
+		"unknown object":     {op.call("GET", "/v1/nodes/n1", nil), 404, "not_found", "node"},
+		"unknown path":       {op.call("GET", "/v1/nothing", nil), 404, "not_found", "path"},
+		"outside of the API": {anonymous.call("GET", "/", nil), 404, "not_found", "path"},
+		"trailing slash":     {op.call("GET", "/v1/nodes/", nil), 404, "not_found", "path"},
+		"double slash":       {op.call("GET", "/v1//nodes", nil), 404, "not_found", "path"},
+		"path with dots":     {op.call("GET", "/v1/tenants/../nodes", nil), 404, "not_found", "path"},
+		"wrong method":       {op.call("PUT", "/v1/nodes", nil), 405, "not_found", "method"},
+		"made-up method":     {op.call("BREW", "/v1/nodes", nil), 405, "not_found", "method"},
+		"duplicate object":   {op.call("POST", "/v1/tenants", `{"id":"red"}`), 409, "conflict", ""},
+		"oversized body": {
+			op.call("POST", "/v1/tenants", `{"id":"`+strings.Repeat("x", 1<<20)+`"}`), 413, "too_large", "body",
+		},
+		"oversized chunked body": {
+			op.call("POST", "/v1/tenants", io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20+1)))), 413,
+			"too_large", "body",
+		},
+		"another content type": {
+			op.with("Content-Type", "text/plain").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415,
+			"invalid", "body",
+		},
+		"a form": {
+			op.with("Content-Type", "application/x-www-form-urlencoded").call("POST", "/v1/tenants",
+				strings.NewReader("id=x")), 415, "invalid", "body",
+		},
 		"no body":                       {op.call("POST", "/v1/tenants", nil), 400, "invalid", ""},
 		"truncated body":                {op.call("POST", "/v1/tenants", `{"id":`), 400, "invalid", "body"},
 		"trailing data":                 {op.call("POST", "/v1/tenants", `{"id":"x"}{"id":"y"}`), 400, "invalid", "body"},
 		"duplicate key":                 {op.call("POST", "/v1/tenants", `{"id":"x","id":"y"}`), 400, "invalid", "body"},
 		"duplicate key with other case": {op.call("POST", "/v1/tenants", `{"id":"x","ID":"y"}`), 400, "invalid", "body"},
-		"nested duplicate key":          {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example"},{"url":"https://b.example","url":"https://c.example"}]}`), 400, "invalid", "body"},
-		"excessive nesting":             {op.call("POST", "/v1/tenants", strings.Repeat("[", 1000)), 400, "invalid", "body"},
-		"an unknown field":              {op.call("POST", "/v1/tenants", `{"id":"x","admin":true}`), 422, "invalid", "body.admin"},
-		"unknown field, deep":           {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example","x":1}]}`), 422, "invalid", "body.origins[0].x"},
-		"missing field":                 {op.call("POST", "/v1/tenants/red/hosts", `{"origins":[]}`), 422, "invalid", "body"},
-		"wrong type":                    {op.call("POST", "/v1/tenants", `{"id":7}`), 422, "invalid", "body.id"},
-		"bad value":                     {op.call("POST", "/v1/tenants", `{"id":"Not An Id"}`), 422, "invalid", "tenant"},
-		"unknown query parameter":       {op.call("GET", "/v1/tenants?admin=1", nil), 422, "invalid", "query.admin"},
-		"limit too high":                {op.call("GET", "/v1/tenants?limit=101", nil), 422, "invalid", "query.limit"},
-		"limit below 1":                 {op.call("GET", "/v1/tenants?limit=0", nil), 422, "invalid", "query.limit"},
-		"invalid consistency":           {op.call("GET", "/v1/tenants?consistency=maybe", nil), 422, "invalid", "query.consistency"},
+		"nested duplicate key": {
+			op.call("POST", "/v1/tenants/red/hosts",
+				`{"name":"x.example.com","origins":[{"url":"https://a.example"},{"url":"https://b.example","url":"https://c.example"}]}`),
+			400, "invalid", "body",
+		},
+		"excessive nesting": {op.call("POST", "/v1/tenants", strings.Repeat("[", 1000)), 400, "invalid", "body"},
+		"an unknown field": {
+			op.call("POST", "/v1/tenants", `{"id":"x","admin":true}`), 422, "invalid", "body.admin",
+		},
+		"unknown field, deep": {
+			op.call("POST", "/v1/tenants/red/hosts",
+				`{"name":"x.example.com","origins":[{"url":"https://a.example","x":1}]}`), 422, "invalid",
+			"body.origins[0].x",
+		},
+		"missing field":           {op.call("POST", "/v1/tenants/red/hosts", `{"origins":[]}`), 422, "invalid", "body"},
+		"wrong type":              {op.call("POST", "/v1/tenants", `{"id":7}`), 422, "invalid", "body.id"},
+		"bad value":               {op.call("POST", "/v1/tenants", `{"id":"Not An Id"}`), 422, "invalid", "tenant"},
+		"unknown query parameter": {op.call("GET", "/v1/tenants?admin=1", nil), 422, "invalid", "query.admin"},
+		"limit too high":          {op.call("GET", "/v1/tenants?limit=101", nil), 422, "invalid", "query.limit"},
+		"limit below 1":           {op.call("GET", "/v1/tenants?limit=0", nil), 422, "invalid", "query.limit"},
+		"invalid consistency": {
+			op.call("GET", "/v1/tenants?consistency=maybe", nil), 422, "invalid", "query.consistency",
+		},
 	} {
 		a := test.got
 		if a.status != test.status || a.Kind != test.kind || a.Field != test.field {
-			t.Errorf("%s: got %d %s %q (%s), want %d %s %q", name, a.status, a.Kind, a.Field, a.Detail, test.status, test.kind, test.field)
+			t.Errorf("%s: got %d %s %q (%s), want %d %s %q", name, a.status, a.Kind, a.Field, a.Detail, test.status,
+				test.kind, test.field)
 		}
 		if test.status == 401 && a.header.Get("WWW-Authenticate") == "" {
 			t.Errorf("%s: no WWW-Authenticate", name)
@@ -105,7 +137,8 @@ func TestProblem_NoLeader(t *testing.T) {
 	f.log.fail = fleet.NewError(fleet.ErrUnavailable, "", "leadership was lost")
 	f.log.mu.Unlock()
 	for _, method := range []string{"GET", "POST"} {
-		if a := f.op().call(method, "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
+		if a := f.op().call(method, "/v1/tenants",
+			apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
 			t.Errorf("%s: Retry-After %q", method, a.header.Get("Retry-After"))
 		}
 	}
@@ -117,7 +150,8 @@ func TestProblem_NoLeader(t *testing.T) {
 		t.Errorf("internal error leaked details: %s", a.body)
 	}
 	must(t, f.members[0].server.Close())
-	if a := f.at(1, f.operator).call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
+	if a := f.at(1, f.operator).call("POST", "/v1/tenants",
+		apiv1.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
 		t.Errorf("unreachable leader: %s", a.body)
 	}
 }
@@ -145,7 +179,8 @@ func TestServeHTTP_RecoversPanic(t *testing.T) {
 		t.Errorf("got %s", a.body)
 	}
 	logs := f.members[0].logs.String()
-	if !strings.Contains(logs, "request panicked") || !strings.Contains(logs, a.RequestID) || !strings.Contains(logs, "boom") {
+	if !strings.Contains(logs, "request panicked") || !strings.Contains(logs, a.RequestID) ||
+		!strings.Contains(logs, "boom") {
 		t.Errorf("the panic was not logged: %s", logs)
 	}
 	f.op().call("GET", "/v1/cluster", nil).want(200)
@@ -162,7 +197,9 @@ func TestAccessLog_OmitsSecrets(t *testing.T) {
 		if !strings.Contains(logs, "level=DEBUG") || !strings.Contains(logs, "path=/v1/tenants/red/hosts") {
 			t.Errorf("%s has no access log: %s", m.id, logs)
 		}
-		for _, secret := range []string{f.operator[strings.LastIndex(f.operator, ".")+1:], red[strings.LastIndex(red, ".")+1:], "querytext", "bodytext"} {
+		for _, secret := range []string{
+			f.operator[strings.LastIndex(f.operator, ".")+1:], red[strings.LastIndex(red, ".")+1:], "querytext", "bodytext",
+		} {
 			if strings.Contains(logs, secret) {
 				t.Errorf("%s logs %q", m.id, secret)
 			}
@@ -179,7 +216,9 @@ func TestReadBody_Timeout(t *testing.T) {
 		conn, err := tls.Dial("tcp", f.members[i].addr, tc)
 		must(t, err)
 		defer func() { _ = conn.Close() }()
-		_, err = fmt.Fprintf(conn, "POST /v1/tenants HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", f.operator)
+		_, err = fmt.Fprintf(conn,
+			"POST /v1/tenants HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{",
+			f.operator)
 		must(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		must(t, err)

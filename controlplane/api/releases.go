@@ -126,7 +126,8 @@ func (a *API) registerReleaseFiles() {
 func (a *API) published() (release.Published, error) {
 	p, ok := a.view().NodeReleases()
 	if !ok {
-		return p, fleet.NewError(fleet.ErrNotFound, "releases", "nothing is published yet: start with 'fleetctl release key init'")
+		return p, fleet.NewError(fleet.ErrNotFound, "releases",
+			"nothing is published yet: start with 'fleetctl release key init'")
 	}
 	return p, nil
 }
@@ -136,7 +137,9 @@ func (a *API) releaseList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[api
 	list := []apiv1.NodeRelease{}
 	for _, r := range p.Releases() {
 		_, d, _ := p.Release(r.Version)
-		list = append(list, apiv1.NodeRelease{NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version), Ring: p.Promotions[r.Version].Ring})
+		list = append(list, apiv1.NodeRelease{
+			NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version), Ring: p.Promotions[r.Version].Ring,
+		})
 	}
 	return &Body[apiv1.Page[apiv1.NodeRelease]]{Body: apiv1.Page[apiv1.NodeRelease]{Items: list}}, nil
 }
@@ -188,7 +191,8 @@ func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[releas
 		return nil, err
 	}
 	if _, _, ok := p.Release(in.Version); !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %s is not listed: see 'fleetctl release list'", in.Version)
+		return nil, fleet.NewError(fleet.ErrNotFound, "version",
+			"release %s is not listed: see 'fleetctl release list'", in.Version)
 	}
 	p.EndOfLife = maps.Clone(p.EndOfLife)
 	if p.EndOfLife == nil {
@@ -347,7 +351,8 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 	p, _ := v.NodeReleases()
 	_, digest, ok := p.Release(in.Version)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %s is not listed: see 'fleetctl release list'", in.Version)
+		return nil, fleet.NewError(fleet.ErrNotFound, "version",
+			"release %s is not listed: see 'fleetctl release list'", in.Version)
 	}
 	r, ring := fleet.ListedRelease{Version: in.Version, Digest: digest}, p.Promotions[in.Version].Ring
 	if err := rollout.CheckPromotion(v, r, ring); err != nil {
@@ -372,7 +377,8 @@ type UpdatePolicyInput struct {
 func (a *API) tenantUpdatePolicy(ctx context.Context, in *UpdatePolicyInput) (*Body[fleet.Tenant], error) {
 	policy := in.Body
 	if policy.HoldUntil = policy.HoldUntil.UTC(); policy.HoldUntil.After(a.o.Now().Add(fleet.MaxFreeze)) {
-		return nil, fleet.Invalid("hold_until", "a hold must expire: choose a time within the next %d days", int(fleet.MaxFreeze.Hours()/24))
+		return nil, fleet.Invalid("hold_until", "a hold must expire: choose a time within the next %d days",
+			int(fleet.MaxFreeze.Hours()/24))
 	}
 	t, err := server.RetryOnConflict(ctx, func() (fleet.Tenant, error) {
 		t, err := a.tenant(in.tenant())
@@ -380,10 +386,13 @@ func (a *API) tenantUpdatePolicy(ctx context.Context, in *UpdatePolicyInput) (*B
 			return t, err
 		}
 		if _, sole := a.view().SoleTenant(t.Spec.Group); !sole {
-			return t, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s shares its nodes and cannot delay updates for other tenants: ask the vendor for a freeze or a dedicated node group", t.ID)
+			return t, fleet.NewError(fleet.ErrConflict, "tenant",
+				"tenant %s shares its nodes and cannot delay updates for other tenants: ask the vendor for a freeze "+
+					"or a dedicated node group", t.ID)
 		}
 		t.Spec.UpdatePolicy = &policy
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a,
+			command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
@@ -413,12 +422,17 @@ func (a *API) registerReleaseFindings() {
 }
 
 func (a *API) findingList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.ReleaseFinding]], error) {
-	return &Body[apiv1.Page[fleet.ReleaseFinding]]{Body: apiv1.Page[fleet.ReleaseFinding]{Items: append([]fleet.ReleaseFinding{}, a.view().ReleaseFindings()...)}}, nil
+	return &Body[apiv1.Page[fleet.ReleaseFinding]]{
+		Body: apiv1.Page[fleet.ReleaseFinding]{Items: append([]fleet.ReleaseFinding{}, a.view().ReleaseFindings()...)},
+	}, nil
 }
 
 func (a *API) findingAdd(ctx context.Context, in *Input[apiv1.ReleaseFindingAdd]) (*Body[fleet.ReleaseFinding], error) {
 	b := in.Body
-	f, err := propose[fleet.ReleaseFinding](ctx, a, command.ReleaseFindingPut{Finding: fleet.ReleaseFinding{Release: b.Release, Name: b.Name, Severity: b.Severity, Note: b.Note}})
+	f, err := propose[fleet.ReleaseFinding](ctx,
+		a, command.ReleaseFindingPut{
+			Finding: fleet.ReleaseFinding{Release: b.Release, Name: b.Name, Severity: b.Severity, Note: b.Note},
+		})
 	return &Body[fleet.ReleaseFinding]{Body: f}, err
 }
 

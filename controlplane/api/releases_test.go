@@ -30,7 +30,9 @@ func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) relea
 	key, err := release.ParsePublicKey(online.Key)
 	must(t, err)
 	year := time.Now().AddDate(1, 0, 0)
-	r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
+	r, err := release.NewRepository(release.Roles{
+		Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key},
+	}, year)
 	must(t, err)
 	for _, v := range versions {
 		r = addRelease(t, r, v)
@@ -40,7 +42,11 @@ func repository(t *testing.T, online apiv1.ReleaseKey, versions ...string) relea
 
 func addRelease(t *testing.T, r release.Repository, version string) release.Repository {
 	t.Helper()
-	r, err := r.Add(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}}}}, time.Now().AddDate(1, 0, 0))
+	r, err := r.Add(fleet.NodeRelease{
+		Version: version, Binaries: map[string]fleet.Binaries{
+			"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}},
+		},
+	}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
 	r, err = r.Sign(offlineKey)
 	must(t, err)
@@ -59,12 +65,14 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	one := repository(t, online, "1.0.0")
 	unsigned, err := one.Withdraw("1.0.0", time.Now().AddDate(1, 0, 0))
 	must(t, err)
-	if got := op.call("POST", "/v1/releases", unsigned).want(403); !strings.Contains(got.Detail, "too few authorized signatures") {
+	if got := op.call("POST", "/v1/releases", unsigned).want(403); !strings.Contains(got.Detail,
+		"too few authorized signatures") {
 		t.Errorf("got %s", got.Detail)
 	}
 	other := online
 	other.Key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
-	if got := op.call("POST", "/v1/releases", repository(t, other, "1.0.0")).want(403); !strings.Contains(got.Detail, "lists no online key") {
+	if got := op.call("POST", "/v1/releases", repository(t, other, "1.0.0")).want(403); !strings.Contains(got.Detail,
+		"lists no online key") {
 		t.Errorf("got %s", got.Detail)
 	}
 	op.call("POST", "/v1/releases", one).want(200)
@@ -93,7 +101,8 @@ func TestReleasePublish_NodeDownloads(t *testing.T) {
 	if got := host.call("GET", edge, nil).want(200); string(got.body) != "program" {
 		t.Errorf("got %q", got.body)
 	}
-	if got := host.with("Range", "bytes=4-").call("GET", edge, nil).want(206); string(got.body) != "ram" || got.header.Get("Content-Range") != "bytes 4-6/7" {
+	if got := host.with("Range", "bytes=4-").call("GET", edge, nil).want(206); string(got.body) != "ram" ||
+		got.header.Get("Content-Range") != "bytes 4-6/7" {
 		t.Errorf("got %q, %s", got.body, got.header.Get("Content-Range"))
 	}
 	var stored apiv1.StoredFiles
@@ -116,10 +125,12 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	one := repository(t, online, "1.0.0")
 	two := addRelease(t, one, "1.1.0")
 	op.call("POST", "/v1/releases", two).want(200)
-	if got := op.call("POST", "/v1/releases", one).want(409); !strings.Contains(got.Detail, "older than the published repository") {
+	if got := op.call("POST", "/v1/releases", one).want(409); !strings.Contains(got.Detail,
+		"older than the published repository") {
 		t.Errorf("got %s", got.Detail)
 	}
-	if got := op.call("POST", "/v1/releases", addRelease(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail, "published concurrently") {
+	if got := op.call("POST", "/v1/releases", addRelease(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail,
+		"published concurrently") {
 		t.Errorf("got %s", got.Detail)
 	}
 	op.call("POST", "/v1/releases", two).want(200)
@@ -132,7 +143,8 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	op.call("POST", "/v1/releases", addRelease(t, fetched, "1.2.0")).want(200)
 	var list apiv1.Page[apiv1.NodeRelease]
 	op.call("GET", "/v1/releases", nil).want(200).into(&list)
-	if len(list.Items) != 3 || list.Items[0].Version != "1.2.0" || !list.Items[2].SupportedUntil.Equal(end) || list.Items[0].Available {
+	if len(list.Items) != 3 || list.Items[0].Version != "1.2.0" || !list.Items[2].SupportedUntil.Equal(end) ||
+		list.Items[0].Available {
 		t.Errorf("%+v", list.Items)
 	}
 
@@ -152,7 +164,8 @@ func TestReleasePublish_RejectsRollback(t *testing.T) {
 	if v := f.members[0].state.Read(); len(v.NotEncryptedWith("another").Entries) != 2 {
 		t.Error("the online keys are not re-encrypted on KEK rotation")
 	}
-	if _, err := f.keys.ReleaseKeys([]fleet.Entry{{Key: "release-keys/ff", Value: []byte("{}")}}); err == nil || errors.Is(err, os.ErrNotExist) {
+	if _, err := f.keys.ReleaseKeys([]fleet.Entry{{Key: "release-keys/ff", Value: []byte("{}")}}); err == nil ||
+		errors.Is(err, os.ErrNotExist) {
 		t.Errorf("invalid entry: got %v", err)
 	}
 	f.propose(command.EntryDelete{Key: "release-keys"})
@@ -173,7 +186,8 @@ func dedicated(t *testing.T) (f *fixture, bank testClient) {
 func (f *fixture) wantBlocked(version string, emergency bool, want string) {
 	f.t.Helper()
 	var p apiv1.RolloutPlan
-	f.op().call("POST", "/v1/rollouts/plan", apiv1.RolloutRequest{Group: "bank", Release: version, Emergency: emergency}).want(200).into(&p)
+	f.op().call("POST", "/v1/rollouts/plan",
+		apiv1.RolloutRequest{Group: "bank", Release: version, Emergency: emergency}).want(200).into(&p)
 	if got := strings.Join(p.Blockers, "; ") + p.WaitingFor; !strings.Contains(got, want) || want == "" && got != "" {
 		f.t.Errorf("release %s: got blockers %q, want %q", version, got, want)
 	}
@@ -193,8 +207,12 @@ func TestReleasePromote_Rings(t *testing.T) {
 	var r fleet.NodeRollout
 	op.call("POST", "/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}).want(201).into(&r)
 	f.activate(r.ID)
-	f.propose(command.NodeRolloutAdvance{ID: r.ID, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutSucceeded}}})
-	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
+	f.propose(command.NodeRolloutAdvance{
+		ID: r.ID, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutSucceeded}},
+	})
+	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{
+		Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical,
+	}).want(201)
 	op.call("POST", promote, `{}`).want(409)
 	bank.call("POST", promote, `{}`).want(403)
 	op.call("POST", promote, apiv1.ReleasePromote{IgnoreFindings: true}).want(200)
@@ -218,7 +236,9 @@ func TestTenantUpdatePolicy(t *testing.T) {
 	const policyPath = "/v1/tenants/bank/update-policy"
 	f, bank := dedicated(t)
 	later := time.Now().UTC().AddDate(0, 0, 3)
-	bank.call("PUT", policyPath, fleet.UpdatePolicy{Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}}}).want(200)
+	bank.call("PUT", policyPath, fleet.UpdatePolicy{
+		Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}},
+	}).want(200)
 	f.wantBlocked("1.1.0", false, "outside the client's update windows")
 	f.wantBlocked("1.1.0", true, "")
 	bank.call("PUT", policyPath, fleet.UpdatePolicy{HoldUntil: later, Pin: "1.0.0"}).want(200)

@@ -72,7 +72,8 @@ func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[E
 			return &Body[Empty]{}, nil
 		}
 		if ws.WatchCtx(ctx) != nil {
-			return nil, fleet.NewError(fleet.ErrTimeout, "index", "member %s has not applied index %d yet", a.o.Member, in.Body.Index)
+			return nil, fleet.NewError(fleet.ErrTimeout, "index", "member %s has not applied index %d yet",
+				a.o.Member, in.Body.Index)
 		}
 	}
 }
@@ -99,7 +100,8 @@ func (a *API) settle(ctx context.Context, index uint64) apiv1.Settled {
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "member did not confirm token revocation", "member", m.ID, "index", index, "err", err)
+				a.o.Telemetry.Logger.WarnContext(ctx, "member did not confirm token revocation", "member", m.ID,
+					"index", index, "err", err)
 				out.Unconfirmed = append(out.Unconfirmed, m.ID)
 				return
 			}
@@ -210,7 +212,11 @@ func (a *API) proposeUses(ctx context.Context, in apiv1.TokenUses) error {
 			b.Uses = append(b.Uses, command.TokenUse{ID: u.ID, At: u.At})
 		}
 	}
-	h := command.Header{Time: now.UTC(), Actor: fleet.Actor{Name: cmp.Or(server.CallerOf(ctx).Identity(), "member/"+string(a.o.Member)), Party: fleet.Vendor}}
+	h := command.Header{
+		Time: now.UTC(), Actor: fleet.Actor{
+			Name: cmp.Or(server.CallerOf(ctx).Identity(), "member/"+string(a.o.Member)), Party: fleet.Vendor,
+		},
+	}
 	_, err := a.o.Consensus.Propose(ctx, h, b)
 	return err
 }

@@ -66,8 +66,10 @@ func TestRevocation_AbortsMutation(t *testing.T) {
 		token string
 		end   func()
 	}{
-		"revoked service token": {service.Secret, func() { f.op().call("DELETE", "/v1/tokens/"+string(service.ID), nil).want(200) }},
-		"disabled user":         {alice, func() { f.op().call("POST", "/v1/users/alice/disable", nil).want(200) }},
+		"revoked service token": {
+			service.Secret, func() { f.op().call("DELETE", "/v1/tokens/"+string(service.ID), nil).want(200) },
+		},
+		"disabled user": {alice, func() { f.op().call("POST", "/v1/users/alice/disable", nil).want(200) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			finish := f.at(0, test.token).startSlowRequest("POST", "/v1/tenants", `{"id":"late"}`)
@@ -118,7 +120,8 @@ func TestTokenRotate_CannotExtendLifetime(t *testing.T) {
 		var created, next apiv1.TokenCreated
 		f.op().call("POST", "/v1/tokens", apiv1.TokenCreate{User: who, TTL: "2h"}).want(201).into(&created)
 		for _, ttl := range []string{"2h1m", "720h"} {
-			if got := f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", apiv1.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
+			if got := f.at(0, created.Secret).call("POST", "/v1/whoami/rotate",
+				apiv1.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
 				t.Errorf("%s of %q: %s", ttl, who, got.body)
 			}
 		}

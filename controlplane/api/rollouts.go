@@ -130,7 +130,8 @@ func (a *API) rolloutSnapshot(ctx context.Context, id string) (rollout.Snapshot,
 	v := a.view()
 	r, ok := v.NodeRollout(fleet.RolloutID(id))
 	if !ok || !a.canSeeRollout(ctx, r) {
-		return rollout.Snapshot{}, fleet.NewError(fleet.ErrNotFound, "rollout", "rollout %.64s does not exist: see 'fleetctl rollout history'", id)
+		return rollout.Snapshot{}, fleet.NewError(fleet.ErrNotFound, "rollout",
+			"rollout %.64s does not exist: see 'fleetctl rollout history'", id)
 	}
 	return rollout.NewSnapshot(v, r, a.releaseDigest), nil
 }
@@ -182,19 +183,28 @@ func (a *API) plan(ctx context.Context, q apiv1.RolloutRequest, upgrade apiv1.No
 	req.Policy = policy
 	result := req.Plan()
 	rules, listed := published.RulesRelease(to.Version)
-	if to.Kind == "" && !slices.Contains(published.Available, to.Version) || to.Kind == fleet.ReleaseRuleset && listed && !rules.Available {
+	if to.Kind == "" && !slices.Contains(published.Available, to.Version) ||
+		to.Kind == fleet.ReleaseRuleset && listed && !rules.Available {
 		result.Blockers = append(result.Blockers, "the members have not replicated the files of release "+to.Version+" yet")
 	}
-	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open && !q.Emergency && req.Owner != fleet.Client {
-		result.Blockers = append(result.Blockers, fmt.Sprintf("group %s is in ring %d, but %s is promoted only to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
+	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open &&
+		!q.Emergency && req.Owner != fleet.Client {
+		result.Blockers = append(result.Blockers,
+			fmt.Sprintf("group %s is in ring %d, but %s is promoted only to ring %d: see 'fleetctl release promote'",
+				q.Group, ring, to, open))
 	}
 	policy.Waves = result.Waves
-	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, NodeUpdates: result.NodeUpdates}
+	p.rollout = fleet.NodeRollout{
+		Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, NodeUpdates: result.NodeUpdates,
+	}
 	b, err := json.Marshal([]any{p.rollout, result.Skipped, result.Blockers})
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = apiv1.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, NodeUpdates: []apiv1.RolloutNodeUpdate{}}
+	p.RolloutPlan = apiv1.RolloutPlan{
+		ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves,
+		Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, NodeUpdates: []apiv1.RolloutNodeUpdate{},
+	}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
@@ -218,7 +228,8 @@ func resolveRelease(v *state.View, requested apiv1.RolloutRequest, q *rollout.Re
 	name := requested.Release
 	if requested.Ruleset {
 		if to, q.Ruleset = v.ListedRuleset(name), name; to.Version == "" {
-			return to, fleet.NewError(fleet.ErrNotFound, "release", "ruleset %.64s does not exist or was withdrawn: see 'fleetctl ruleset list'", name)
+			return to, fleet.NewError(fleet.ErrNotFound, "release",
+				"ruleset %.64s does not exist or was withdrawn: see 'fleetctl ruleset list'", name)
 		}
 		return to, nil
 	}
@@ -231,7 +242,8 @@ func resolveRelease(v *state.View, requested apiv1.RolloutRequest, q *rollout.Re
 		q.Patch = &plan
 		return fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: name, Digest: digest}, nil
 	}
-	return to, fleet.NewError(fleet.ErrNotFound, "release", "no release or patch plan named %.64s is listed: see 'fleetctl release list'", name)
+	return to, fleet.NewError(fleet.ErrNotFound, "release",
+		"no release or patch plan named %.64s is listed: see 'fleetctl release list'", name)
 }
 
 func (a *API) rolloutPlan(ctx context.Context, in *Input[apiv1.RolloutRequest]) (*Body[apiv1.RolloutPlan], error) {
@@ -245,12 +257,18 @@ func (a *API) rolloutStart(ctx context.Context, in *Input[apiv1.RolloutStart]) (
 		return nil, err
 	}
 	if in.Body.Plan != "" && in.Body.Plan != p.ID {
-		return nil, fleet.NewError(fleet.ErrConflict, "plan", "the fleet has changed since %.40s, and the plan is now %s: review 'fleetctl rollout plan' again", in.Body.Plan, p.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "plan",
+			"the fleet has changed since %.40s, and the plan is now %s: review 'fleetctl rollout plan' again",
+			in.Body.Plan, p.ID)
 	}
-	return a.startRollout(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, IgnoreFindings: in.Body.IgnoreFindings})
+	return a.startRollout(ctx, p, command.NodeRolloutStart{
+		Supersede: in.Body.Supersede, IgnoreFindings: in.Body.IgnoreFindings,
+	})
 }
 
-func (a *API) startRollout(ctx context.Context, p rolloutDraft, b command.NodeRolloutStart) (*Body[fleet.NodeRollout], error) {
+func (a *API) startRollout(
+	ctx context.Context, p rolloutDraft, b command.NodeRolloutStart,
+) (*Body[fleet.NodeRollout], error) {
 	if len(p.Blockers) > 0 {
 		return nil, fleet.NewError(fleet.ErrConflict, "release", "the rollout cannot start: %s", p.Blockers[0])
 	}
@@ -299,7 +317,8 @@ func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[
 		if err != nil {
 			return nil, err
 		}
-		r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Action: in.Body.Action, Change: c})
+		r, err := propose[fleet.NodeRollout](ctx, a,
+			command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Action: in.Body.Action, Change: c})
 		return &Body[fleet.NodeRollout]{Body: r}, err
 	})
 }
@@ -323,7 +342,8 @@ func (a *API) rolloutPolicyPut(ctx context.Context, in *RolloutPolicyInput) (*Bo
 	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, name); err != nil {
 		return nil, err
 	}
-	u, err := propose[fleet.GroupUpdates](ctx, a, command.RolloutPolicyPut{Group: name, IfRevision: a.view().Updates(name).Revision, Policy: in.Body})
+	u, err := propose[fleet.GroupUpdates](ctx, a,
+		command.RolloutPolicyPut{Group: name, IfRevision: a.view().Updates(name).Revision, Policy: in.Body})
 	return &Body[fleet.GroupUpdates]{Body: u}, err
 }
 
@@ -334,7 +354,9 @@ func (a *API) freezeList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[flee
 
 func (a *API) freezeCreate(ctx context.Context, in *Input[apiv1.FreezeCreate]) (*Body[fleet.Freeze], error) {
 	b := in.Body
-	f, err := propose[fleet.Freeze](ctx, a, command.FreezePut{Freeze: fleet.Freeze{ID: newID("fz"), Group: b.Group, Except: b.Except, Only: b.Only, Expires: b.Expires.UTC()}})
+	f, err := propose[fleet.Freeze](ctx, a, command.FreezePut{
+		Freeze: fleet.Freeze{ID: newID("fz"), Group: b.Group, Except: b.Except, Only: b.Only, Expires: b.Expires.UTC()},
+	})
 	return &Body[fleet.Freeze]{Body: f}, err
 }
 
@@ -363,10 +385,12 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*B
 	for i, id := range q.Nodes {
 		n, err := a.node(string(id))
 		if err != nil || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
-			return nil, fleet.NewError(fleet.ErrNotFound, "nodes", "node %.64s does not exist or is managed by the vendor: see 'fleetctl node list'", id)
+			return nil, fleet.NewError(fleet.ErrNotFound, "nodes",
+				"node %.64s does not exist or is managed by the vendor: see 'fleetctl node list'", id)
 		}
 		if i > 0 && n.Spec.Group != group {
-			return nil, fleet.Invalid("nodes", "node %s is in group %s but %s is in %s: upgrade each group separately", q.Nodes[0], group, id, n.Spec.Group)
+			return nil, fleet.Invalid("nodes", "node %s is in group %s but %s is in %s: upgrade each group separately",
+				q.Nodes[0], group, id, n.Spec.Group)
 		}
 		if group = n.Spec.Group; n.Observed.Supervisor != nil {
 			platform = n.Observed.Supervisor.Platform
@@ -376,10 +400,13 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*B
 		return nil, err
 	}
 	if t.Party() == fleet.Vendor {
-		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "the vendor updates group %s in waves: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes",
+			"the vendor updates group %s in waves: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
 	}
-	if q.Ruleset && (q.Release == "" || slices.ContainsFunc(a.view().NodesOf(group), func(n fleet.Node) bool { return !slices.Contains(q.Nodes, n.ID) })) {
-		return nil, fleet.Invalid("ruleset", "all nodes of group %s run the same managed rules release: specify its version and list every node", group)
+	if q.Ruleset && (q.Release == "" ||
+		slices.ContainsFunc(a.view().NodesOf(group), func(n fleet.Node) bool { return !slices.Contains(q.Nodes, n.ID) })) {
+		return nil, fleet.Invalid("ruleset",
+			"all nodes of group %s run the same managed rules release: specify its version and list every node", group)
 	}
 	if q.Release == "" {
 		if q.Release = a.catalog().Newest(platform); q.Release == "" {
@@ -391,7 +418,8 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*B
 		return nil, err
 	}
 	if len(p.Skipped) > 0 && !q.Ruleset { // an unavailable node gets the rules later with its group
-		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s cannot take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s cannot take release %s: %s", p.Skipped[0].Node,
+			q.Release, p.Skipped[0].Reason)
 	}
 	return a.startRollout(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, IgnoreFindings: q.IgnoreFindings})
 }
@@ -421,7 +449,9 @@ func (a *API) registerKillSwitches() {
 }
 
 func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.KillSwitch]], error) {
-	return &Body[apiv1.Page[fleet.KillSwitch]]{Body: apiv1.Page[fleet.KillSwitch]{Items: append([]fleet.KillSwitch{}, a.view().KillSwitches()...)}}, nil
+	return &Body[apiv1.Page[fleet.KillSwitch]]{
+		Body: apiv1.Page[fleet.KillSwitch]{Items: append([]fleet.KillSwitch{}, a.view().KillSwitches()...)},
+	}, nil
 }
 
 func (a *API) killSwitchOn(ctx context.Context, in *Input[apiv1.KillSwitchCreate]) (*Body[fleet.KillSwitch], error) {
@@ -429,7 +459,8 @@ func (a *API) killSwitchOn(ctx context.Context, in *Input[apiv1.KillSwitchCreate
 		return nil, err
 	}
 	b := in.Body
-	k, err := propose[fleet.KillSwitch](ctx, a, command.KillSwitchPut{Kind: b.Type, Value: b.Value, Tenant: b.Tenant, ExpiresAt: b.ExpiresAt.UTC()})
+	k, err := propose[fleet.KillSwitch](ctx, a,
+		command.KillSwitchPut{Kind: b.Type, Value: b.Value, Tenant: b.Tenant, ExpiresAt: b.ExpiresAt.UTC()})
 	return &Body[fleet.KillSwitch]{Body: k}, err
 }
 
@@ -446,11 +477,13 @@ func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[flee
 	v := a.view()
 	last := v.SwitchRollouts()[s.Group.Name]
 	if last.ID != s.Rollout.ID || last.State == fleet.NodeRolloutSucceeded {
-		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches come from rollout %s, which is %s", last.ID, last.State)
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout",
+			"nothing to retry: the group's kill switches come from rollout %s, which is %s", last.ID, last.State)
 	}
 	next := rollout.PlanSwitches(v, s.Group, last)
 	if len(next.NodeUpdates) == 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "no node of group %s is up to be the canary: see 'fleetctl node list'", s.Group.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout",
+			"no node of group %s is up to be the canary: see 'fleetctl node list'", s.Group.Name)
 	}
 	r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutStart{Rollout: next, Supersede: true})
 	return &Body[fleet.NodeRollout]{Body: r}, err

@@ -17,7 +17,15 @@ import (
 func (f *fixture) supervisedNode(id fleet.NodeID, last byte) {
 	f.t.Helper()
 	f.node(id, last)
-	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64"}}}}})
+	f.propose(command.NodesReport{
+		Reports: []command.NodeReport{
+			{
+				ID: id, Observed: fleet.NodeObserved{
+					State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64"},
+				},
+			},
+		},
+	})
 	p, _ := f.members[0].state.Read().NodeReleases()
 	p.Available = nil
 	for _, r := range p.Releases() {
@@ -53,7 +61,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	}
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	var r fleet.NodeRollout
-	op.with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(201).into(&r)
+	op.with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/rollouts",
+		apiv1.RolloutStart{RolloutRequest: req, Plan: plan.ID}).want(201).into(&r)
 	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.CreatedBy == "" {
 		t.Errorf("%+v", r)
 	}
@@ -64,7 +73,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 		at, _ := f.members[0].state.Read().NodeRollout(r.ID)
 		c := fleet.RolloutChange{RolloutProgress: at.RolloutProgress}
 		c.LastEvaluatedAt = time.Now().UTC()
-		_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: c.LastEvaluatedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
+		_, err := f.log.raft.Propose(f.t.Context(), command.Header{Time: c.LastEvaluatedAt},
+			command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "pause"}).want(200)
@@ -77,7 +87,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	// The canary's supervisor gets a signed assignment.
 	canary := shown.NodeUpdates[0].Node
 	var set fleet.ManifestSet
-	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/supervisor", fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
+	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/supervisor",
+		fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
 	if set.Assignment == nil {
 		t.Fatal("got no assignment")
 	}
@@ -86,7 +97,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	for _, k := range cluster.ManifestKeys {
 		keys = append(keys, k)
 	}
-	if got, err := manifest.VerifyAssignment(*set.Assignment, canary, keys); err != nil || got.Step != fleet.StepStage || got.Release != "1.0.0" {
+	if got, err := manifest.VerifyAssignment(*set.Assignment, canary, keys); err != nil ||
+		got.Step != fleet.StepStage || got.Release != "1.0.0" {
 		t.Errorf("%+v: %v", got, err)
 	}
 	if got := <-f.reports; got.Node != canary || got.Supervisor == nil {
@@ -94,7 +106,8 @@ func TestRollout_PlanStartAndActions(t *testing.T) {
 	}
 
 	// The plan reports an active freeze.
-	op.with("Edgefleet-Reason", "an incident").call("POST", "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
+	op.with("Edgefleet-Reason", "an incident").call("POST", "/v1/freezes",
+		apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
 	if !strings.Contains(plan.WaitingFor, "an incident") {
 		t.Errorf("the plan waits for %q", plan.WaitingFor)
@@ -110,7 +123,10 @@ func TestRollout_PatchPlan(t *testing.T) {
 	op := f.op()
 	var online apiv1.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
-	list, err := repository(t, online).AddPlan(fleet.PatchPlan{Name: "july", Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "3.0.17"}}}, time.Now().AddDate(1, 0, 0))
+	list, err := repository(t, online).AddPlan(fleet.PatchPlan{
+		Name: "july", Description: "CVE-2027-1234", OS: "debian 12",
+		Packages: []fleet.PackageVersion{{Name: "openssl", Version: "3.0.17"}},
+	}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
 	list, err = list.Sign(offlineKey)
 	must(t, err)
@@ -118,17 +134,30 @@ func TestRollout_PatchPlan(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
 		f.supervisedNode(id, byte(i+1))
 	}
-	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", System: fleet.NodeSystem{OS: "debian 12"}}}}}})
+	f.propose(command.NodesReport{
+		Reports: []command.NodeReport{
+			{
+				ID: "n1", Observed: fleet.NodeObserved{
+					State:   fleet.NodeUp,
+					Serving: true, Supervisor: &fleet.SupervisorReport{
+						Platform: "linux/amd64", System: fleet.NodeSystem{OS: "debian 12"},
+					},
+				},
+			},
+		},
+	})
 	req := apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
 	var plan apiv1.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", req).want(200).into(&plan)
-	if plan.Release.Kind != fleet.ReleaseOSPatch || len(plan.NodeUpdates) != 1 || plan.NodeUpdates[0].Node != "n1" || len(plan.Skipped) != 1 || plan.RollbackTo != "" {
+	if plan.Release.Kind != fleet.ReleaseOSPatch || len(plan.NodeUpdates) != 1 || plan.NodeUpdates[0].Node != "n1" ||
+		len(plan.Skipped) != 1 || plan.RollbackTo != "" {
 		t.Errorf("%+v", plan)
 	}
 	var r fleet.NodeRollout
 	op.call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: req}).want(201).into(&r)
 	f.activate(r.ID)
-	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseOSPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
+	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseOSPatch ||
+		a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("got assignment %+v", a)
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", apiv1.RolloutAction{Action: "rollback"}).want(409)
@@ -157,7 +186,9 @@ func (f *fixture) activate(id fleet.RolloutID) {
 func (f *fixture) groupOf(name string, form fleet.Form, nodes ...fleet.NodeID) (token string) {
 	f.t.Helper()
 	f.op().with("If-None-Match", "*").call("PUT", "/v1/groups/"+name, fleet.GroupSpec{Form: form}).want(200)
-	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: fleet.TenantID(name), Form: form, Group: fleet.GroupName(name)}).want(201)
+	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{
+		ID: fleet.TenantID(name), Form: form, Group: fleet.GroupName(name),
+	}).want(201)
 	var created apiv1.TokenCreated
 	f.op().call("POST", "/v1/tenants/"+name+"/tokens", apiv1.TokenCreate{}).want(201).into(&created)
 	for _, id := range nodes {
@@ -189,7 +220,8 @@ func TestNodeList_CustomerView(t *testing.T) {
 
 	var seen apiv1.Page[apiv1.NodeView]
 	f.at(0, hybrid).call("GET", "/v1/nodes?limit=1", nil).want(200).into(&seen)
-	if len(seen.Items) != 1 || seen.Next != "n1" || seen.Items[0].Update == nil || seen.Items[0].Update.State != fleet.UpdateAvailable || seen.Items[0].Update.Newest != "1.0.0" {
+	if len(seen.Items) != 1 || seen.Next != "n1" || seen.Items[0].Update == nil ||
+		seen.Items[0].Update.State != fleet.UpdateAvailable || seen.Items[0].Update.Newest != "1.0.0" {
 		t.Errorf("%+v", seen)
 	}
 	f.at(0, hybrid).call("GET", "/v1/nodes?cursor=n1", nil).want(200).into(&seen)
@@ -228,11 +260,14 @@ func TestNodeUpgrade_Ownership(t *testing.T) {
 	upgrade(f.at(0, edge), "n3", 403, "belongs to the vendor in the form security_edge")
 	upgrade(f.at(0, hybrid), "n4", 404, "managed by the vendor")
 	for _, group := range []fleet.GroupName{"hybrid", "premises"} {
-		f.op().call("POST", "/v1/rollouts", apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: group, Release: "1.1.0"}}).want(403)
+		f.op().call("POST", "/v1/rollouts", apiv1.RolloutStart{
+			RolloutRequest: apiv1.RolloutRequest{Group: group, Release: "1.1.0"},
+		}).want(403)
 	}
 
 	// A vendor freeze applies only to vendor-managed nodes.
-	f.op().with("Edgefleet-Reason", "the sale").call("POST", "/v1/freezes", apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
+	f.op().with("Edgefleet-Reason", "the sale").call("POST", "/v1/freezes",
+		apiv1.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	var r fleet.NodeRollout
 	f.at(0, hybrid).call("POST", "/v1/nodes/upgrade", apiv1.NodeUpgrade{Nodes: []fleet.NodeID{"n2"}}).want(201).into(&r)
 	if r.To.Version != "1.1.0" || r.Owner != fleet.Client {
@@ -283,16 +318,20 @@ func TestRolloutStart_CriticalFinding(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
 		f.supervisedNode(id, byte(i+1))
 	}
-	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
+	op.call("POST", "/v1/release-findings", apiv1.ReleaseFindingAdd{
+		Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical,
+	}).want(201)
 	start := apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}
-	if got := op.call("POST", "/v1/rollouts", start).want(409); !strings.Contains(got.Detail, "cve-2027-1 (critical) of release 1.0.0 is open") {
+	if got := op.call("POST", "/v1/rollouts", start).want(409); !strings.Contains(got.Detail,
+		"cve-2027-1 (critical) of release 1.0.0 is open") {
 		t.Error(got.Detail)
 	}
 	start.IgnoreFindings = true
 	op.call("POST", "/v1/rollouts", start).want(422)
 	op.with("Edgefleet-Reason", "fixes a more severe issue").call("POST", "/v1/rollouts", start).want(201)
 	last := f.audit()[len(f.audit())-1]
-	if last.Reason != "fixes a more severe issue" || !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
+	if last.Reason != "fixes a more severe issue" ||
+		!strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("got audit entry %s: %s", last.Reason, last.After)
 	}
 	op.call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(422)
@@ -310,7 +349,9 @@ func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	ended := fleet.NodeRelease{
 		Version: "1.0.0", SupportedUntil: time.Now().Add(-time.Hour),
-		Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}}},
+		Binaries: map[string]fleet.Binaries{
+			"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}},
+		},
 	}
 	r, err := repository(t, online).Add(ended, time.Now().AddDate(1, 0, 0))
 	must(t, err)
@@ -319,7 +360,8 @@ func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	f.op().call("POST", "/v1/join-tokens", apiv1.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
 	req := enrollment(t, token.Secret)
 	for _, req.Software = range []string{"1.0.0", "v0.9.0"} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail, "too old: support for 1.0.0 ended on") {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail,
+			"too old: support for 1.0.0 ended on") {
 			t.Errorf("%s: %s", req.Software, got.Detail)
 		}
 	}
@@ -330,9 +372,12 @@ func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 func TestKillSwitch_AllTypes(t *testing.T) {
 	op := open(t, 1).op()
 	values := map[fleet.KillSwitchType]string{
-		fleet.KillRuleKind: string(fleet.RuleVPatch), fleet.KillAttackType: string(fleet.AttackSQLi), fleet.KillManagedRule: "942100", fleet.KillMode: string(fleet.ModeMonitoring),
+		fleet.KillRuleKind: string(fleet.RuleVPatch), fleet.KillAttackType: string(fleet.AttackSQLi),
+		fleet.KillManagedRule: "942100", fleet.KillMode: string(fleet.ModeMonitoring),
 	}
 	for _, kind := range fleet.KillSwitchTypes {
-		op.call("POST", "/v1/killswitches", apiv1.KillSwitchCreate{Type: kind, Value: values[kind], ExpiresAt: time.Now().Add(time.Hour)}).want(201)
+		op.call("POST", "/v1/killswitches", apiv1.KillSwitchCreate{
+			Type: kind, Value: values[kind], ExpiresAt: time.Now().Add(time.Hour),
+		}).want(201)
 	}
 }

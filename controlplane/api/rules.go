@@ -123,7 +123,9 @@ func (a *API) ruleCreate(ctx context.Context, in *RuleCreateInput) (*Body[fleet.
 	if err := a.validateRule(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
-	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: command.Put{Create: true}, ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
+	r, err := propose[fleet.Rule](ctx, a, command.RulePut{
+		Put: command.Put{Create: true}, ID: id, Tenant: in.tenant(), Spec: in.Body.Spec,
+	})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
@@ -148,7 +150,9 @@ func (a *API) validateRule(tenant fleet.TenantID, id fleet.RuleID, spec fleet.Ru
 }
 
 func (a *API) ruleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.RuleDelete{ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.RuleDelete{
+		ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: server.Precondition(ctx).IfRevision,
+	})
 	return &Body[Empty]{}, err
 }
 
@@ -184,7 +188,9 @@ func (a *API) ruleTest(_ context.Context, in *RuleTestInput) (*Body[apiv1.Page[a
 	}, request.Limits{})
 	out := apiv1.Page[apiv1.RuleMatch]{Items: []apiv1.RuleMatch{}}
 	for _, m := range set.Evaluate(req, a.o.Now()).Matches {
-		out.Items = append(out.Items, apiv1.RuleMatch{Rule: m.Rule, AttackType: m.Type, Point: m.Point, Parameter: m.Parameter})
+		out.Items = append(out.Items, apiv1.RuleMatch{
+			Rule: m.Rule, AttackType: m.Type, Point: m.Point, Parameter: m.Parameter,
+		})
 	}
 	return &Body[apiv1.Page[apiv1.RuleMatch]]{Body: out}, nil
 }
@@ -323,7 +329,8 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 	q := audit.Query{Tenant: in.tenant(), Newest: true, Limit: historyPage}
 	var err error
 	if q.After, err = strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64); err != nil {
-		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page", in.Cursor)
+		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page",
+			in.Cursor)
 	}
 	out := apiv1.Page[apiv1.RulesetVersion]{Items: []apiv1.RulesetVersion{}}
 	for {
@@ -404,7 +411,8 @@ func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[apiv1.Ru
 				continue
 			}
 			if undone++; undone > maxHistory {
-				return nil, fleet.NewError(fleet.ErrTooLarge, "version", "version %d is more than %d changes ago", in.Version, maxHistory)
+				return nil, fleet.NewError(fleet.ErrTooLarge, "version", "version %d is more than %d changes ago",
+					in.Version, maxHistory)
 			}
 			for _, r := range after {
 				delete(specs, r.ID)
@@ -420,20 +428,24 @@ func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[apiv1.Ru
 }
 
 func versionNotFoundError(n uint64) error {
-	return fleet.NewError(fleet.ErrNotFound, "version", "the tenant's rules have no version %d: see 'fleetctl ruleset history'", n)
+	return fleet.NewError(fleet.ErrNotFound, "version",
+		"the tenant's rules have no version %d: see 'fleetctl ruleset history'", n)
 }
 
 // checkHistoryIntact rejects a version that predates a tenant deletion or a cluster restore. Both change rules without
 // rule audit entries.
 func (a *API) checkHistoryIntact(ctx context.Context, t fleet.TenantID, version uint64) error {
-	for _, q := range []audit.Query{{Tenant: t, Operation: command.TypeTenantDelete.String()}, {Operation: command.TypeClusterRestore.String()}} {
+	for _, q := range []audit.Query{
+		{Tenant: t, Operation: command.TypeTenantDelete.String()}, {Operation: command.TypeClusterRestore.String()},
+	} {
 		q.Newest, q.Limit = true, 1
 		p, err := a.o.Audit.List(ctx, q)
 		if err != nil {
 			return err
 		}
 		if len(p.Entries) > 0 && p.Entries[0].Seq > version {
-			return fleet.NewError(fleet.ErrConflict, "version", "version %d predates %s at %s, which changed rules without recording a version: only later versions are available",
+			return fleet.NewError(fleet.ErrConflict, "version",
+				"version %d predates %s at %s, which changed rules without recording a version: only later versions are available",
 				version, p.Entries[0].Operation, p.Entries[0].Time.UTC().Format("2006-01-02 15:04"))
 		}
 	}

@@ -19,7 +19,9 @@ import (
 func TestRuleExplain(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
-	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{Name: "*.acme.example", Mode: fleet.ModeInherit, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/hosts", apiv1.HostCreate{
+		Name: "*.acme.example", Mode: fleet.ModeInherit, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}},
+	}).want(201)
 	path := "/v1/tenants/acme/rules"
 	location := []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "path[0]", Value: "admin"}}
 	for id, s := range map[fleet.RuleID]fleet.RuleSpec{
@@ -39,15 +41,30 @@ func TestRuleExplain(t *testing.T) {
 		reason  rules.Reason
 		fired   []fleet.RuleID
 	}{
-		"/?q=shoes":       {rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"}, "reported", "", nil},
-		"/?q=x1":          {rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"}, "reported", "", []fleet.RuleID{"detect"}},
-		"/?stop=":         {rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"}, "blocked", "virtual_patch", []fleet.RuleID{"stop"}},
-		"/admin/?q=x1":    {rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "blocked", "malicious", []fleet.RuleID{"detect"}},
-		"/admin/?text=x1": {rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "reported", "", []fleet.RuleID{"detect"}},
+		"/?q=shoes": {rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"}, "reported", "", nil},
+		"/?q=x1": {
+			rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"}, "reported", "", []fleet.RuleID{"detect"},
+		},
+		"/?stop=": {
+			rules.Setting{Mode: "monitoring", Layer: "tenant", Rule: "all"},
+			"blocked", "virtual_patch",
+			[]fleet.RuleID{"stop"},
+		},
+		"/admin/?q=x1": {
+			rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "blocked", "malicious", []fleet.RuleID{"detect"},
+		},
+		"/admin/?text=x1": {
+			rules.Setting{Mode: "block", Layer: "location", Rule: "admin"}, "reported", "", []fleet.RuleID{"detect"},
+		},
 	} {
 		var got apiv1.RuleExplanation
-		acme.call("POST", path+"/explain", apiv1.RuleExplain{Request: sample.Request{Host: "www.acme.example", URI: uri, Header: http.Header{"Cookie": {"session=geheim77"}, "X-Note": {"ours"}}}}).want(200).into(&got)
-		if got.Mode != want.mode || got.Outcome != want.outcome || got.Reason != want.reason || got.Host != "*.acme.example" || got.Note == "" {
+		acme.call("POST", path+"/explain", apiv1.RuleExplain{
+			Request: sample.Request{
+				Host: "www.acme.example", URI: uri, Header: http.Header{"Cookie": {"session=geheim77"}, "X-Note": {"ours"}},
+			},
+		}).want(200).into(&got)
+		if got.Mode != want.mode || got.Outcome != want.outcome || got.Reason != want.reason ||
+			got.Host != "*.acme.example" || got.Note == "" {
 			t.Errorf("%s: %+v", uri, got)
 		}
 		var fired []fleet.RuleID
@@ -69,11 +86,14 @@ func TestRuleExplain(t *testing.T) {
 		}
 	}
 	var got apiv1.RuleExplanation
-	acme.call("POST", path+"/explain", apiv1.RuleExplain{Source: rules.SourceDeny, Request: sample.Request{Host: "www.acme.example"}}).want(200).into(&got)
+	acme.call("POST", path+"/explain", apiv1.RuleExplain{
+		Source: rules.SourceDeny, Request: sample.Request{Host: "www.acme.example"},
+	}).want(200).into(&got)
 	if got.Outcome != rules.OutcomeBlocked || got.Reason != rules.BlockedSource {
 		t.Errorf("a denylisted client: %+v", got)
 	}
-	if p := acme.call("POST", path+"/explain", apiv1.RuleExplain{Request: sample.Request{Host: "other.example"}}).want(404); p.Field != "host" {
+	if p := acme.call("POST", path+"/explain",
+		apiv1.RuleExplain{Request: sample.Request{Host: "other.example"}}).want(404); p.Field != "host" {
 		t.Errorf("another host: %s", p.body)
 	}
 	if p := acme.call("POST", path+"/explain", apiv1.RuleExplain{}).want(422); p.Field != "host" {
@@ -86,7 +106,9 @@ func TestRuleImport(t *testing.T) {
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	path := "/v1/tenants/acme/rules"
 	entry := func(id fleet.RuleID, pattern string) apiv1.RuleEntry {
-		return apiv1.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom}}
+		return apiv1.RuleEntry{
+			ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom},
+		}
 	}
 	acme.call("POST", path, apiv1.RuleCreate{ID: "old", Spec: entry("", "old").RuleSpec}).want(201)
 	acme.call("POST", path, apiv1.RuleCreate{ID: "same", Spec: entry("", "same").RuleSpec}).want(201)
@@ -107,7 +129,9 @@ func TestRuleImport(t *testing.T) {
 		}
 		return out
 	}
-	want := apiv1.RuleImportResult{DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1}
+	want := apiv1.RuleImportResult{
+		DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1,
+	}
 	if diff := cmp.Diff(want, imported(apiv1.RuleImport{Rules: list, DryRun: true})); diff != "" {
 		t.Error(diff)
 	}
@@ -118,13 +142,18 @@ func TestRuleImport(t *testing.T) {
 	if diff := cmp.Diff(want, imported(apiv1.RuleImport{Rules: list})); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(apiv1.RuleImportResult{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3}, imported(apiv1.RuleImport{Rules: list, Prune: true})); diff != "" {
+	if diff := cmp.Diff(apiv1.RuleImportResult{
+		Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3,
+	}, imported(apiv1.RuleImport{Rules: list, Prune: true})); diff != "" {
 		t.Errorf("again: %s", diff)
 	}
 	if got := imported(apiv1.RuleImport{Rules: list[2:], Prune: true}); len(got.Deleted) != 2 {
 		t.Errorf("pruned %+v", got)
 	}
-	if p := acme.call("POST", path+"/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("good", "x"), entry("bad", "(")}}).want(422); !strings.Contains(p.Detail, `"bad"`) || p.Field != "pattern" {
+	if p := acme.call("POST", path+"/import",
+		apiv1.RuleImport{
+			Rules: []apiv1.RuleEntry{entry("good", "x"), entry("bad", "(")},
+		}).want(422); !strings.Contains(p.Detail, `"bad"`) || p.Field != "pattern" {
 		t.Errorf("a bad rule: %s", p.body)
 	}
 	if diff := cmp.Diff(map[fleet.RuleID]string{"new": "new"}, patterns()); diff != "" {
@@ -137,8 +166,10 @@ func TestRuleImpact(t *testing.T) {
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	event := func(seq uint64, age time.Duration, kind fleet.AttackType, path, point, id string) {
 		e := fleet.Event{
-			ID: fleet.NewEventID("n1", "b", seq), NodeID: "n1", Boot: "b", Seq: seq, Time: time.Now().Add(-age), Tenant: "acme", Host: "www.acme.example",
-			Type: kind, Status: fleet.Blocked, Mode: fleet.ModeBlock, Method: "POST", Path: path, Point: point, Rules: []fleet.MatchedRule{{ID: id}}, ResponseStatus: 403,
+			ID: fleet.NewEventID("n1", "b", seq), NodeID: "n1", Boot: "b", Seq: seq, Time: time.Now().Add(-age),
+			Tenant: "acme", Host: "www.acme.example",
+			Type: kind, Status: fleet.Blocked, Mode: fleet.ModeBlock, Method: "POST", Path: path, Point: point,
+			Rules: []fleet.MatchedRule{{ID: id}}, ResponseStatus: 403,
 		}
 		if seq == 2 {
 			e.SampledCount = 9 // ten hits
@@ -154,20 +185,39 @@ func TestRuleImpact(t *testing.T) {
 		// want is the number of hits, and events the number of events.
 		want, events int
 	}{
-		"the type":         {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}}, 11, 2},
-		"type at a point":  {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"post"}}}, 1, 1},
-		"at any parameter": {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}, Point: fleet.Point{{"get_all"}}}, 10, 1},
-		"the rule":         {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}, 1, 1},
-		"rule at a branch": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}}}, 2, 2},
-		"another rule":     {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
+		"the type": {
+			fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}}, 11, 2,
+		},
+		"type at a point": {
+			fleet.RuleSpec{
+				Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS},
+				Point: fleet.Point{{"post"}},
+			}, 1, 1,
+		},
+		"at any parameter": {
+			fleet.RuleSpec{
+				Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS},
+				Point: fleet.Point{{"get_all"}},
+			}, 10, 1,
+		},
+		"the rule": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}, 1, 1},
+		"rule at a branch": {
+			fleet.RuleSpec{
+				Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"},
+				Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}},
+			}, 2, 2,
+		},
+		"another rule": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
 	} {
 		var got apiv1.RuleImpactResult
 		acme.call("POST", "/v1/tenants/acme/rules/impact", apiv1.RuleImpact{Spec: test.spec}).want(200).into(&got)
-		if got.Events != 12 || got.MatchedHits != test.want || got.Share != float64(test.want)/12 || len(got.Examples) != test.events || got.Partial {
+		if got.Events != 12 || got.MatchedHits != test.want || got.Share != float64(test.want)/12 ||
+			len(got.Examples) != test.events || got.Partial {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	if p := acme.call("POST", "/v1/tenants/acme/rules/impact", apiv1.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff}}).want(422); p.Field != "kind" {
+	if p := acme.call("POST", "/v1/tenants/acme/rules/impact",
+		apiv1.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff}}).want(422); p.Field != "kind" {
 		t.Errorf("%s", p.body)
 	}
 }
@@ -177,14 +227,19 @@ func TestRulesetHistory(t *testing.T) {
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	other := f.at(0, f.tenant("other", fleet.SecurityEdge))
 	entry := func(id fleet.RuleID, pattern string) apiv1.RuleEntry {
-		return apiv1.RuleEntry{ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackSQLi}}
+		return apiv1.RuleEntry{
+			ID: id, RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackSQLi},
+		}
 	}
 	path := "/v1/tenants/acme"
 	acme.call("POST", path+"/rules", apiv1.RuleCreate{ID: "r1", Spec: entry("", "one").RuleSpec}).want(201)
 	other.call("POST", "/v1/tenants/other/rules", apiv1.RuleCreate{ID: "o1", Spec: entry("", "other").RuleSpec}).want(201)
-	acme.with("Edgefleet-Reason", "ticket 7").call("POST", path+"/rules/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("r1", "uno"), entry("r2", "two")}}).want(200)
+	acme.with("Edgefleet-Reason", "ticket 7").call("POST", path+"/rules/import",
+		apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("r1", "uno"), entry("r2", "two")}}).want(200)
 	acme.call("DELETE", path+"/rules/r1", nil).want(200)
-	acme.call("POST", path+"/rules/import", apiv1.RuleImport{Rules: []apiv1.RuleEntry{entry("r3", "three")}, Prune: true}).want(200)
+	acme.call("POST", path+"/rules/import", apiv1.RuleImport{
+		Rules: []apiv1.RuleEntry{entry("r3", "three")}, Prune: true,
+	}).want(200)
 
 	var all []apiv1.RulesetVersion
 	for cursor := ""; ; {
@@ -229,11 +284,21 @@ func TestChangeStatus(t *testing.T) {
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	op := f.op()
 	path := "/v1/tenants/acme"
-	acme.call("POST", path+"/hosts", apiv1.HostCreate{Name: "www.acme.example", Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
-	f.propose(command.HostObserve{Name: "www.acme.example", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}})
+	acme.call("POST", path+"/hosts", apiv1.HostCreate{
+		Name: "www.acme.example", Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}},
+	}).want(201)
+	f.propose(command.HostObserve{
+		Name: "www.acme.example", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive},
+	})
 	op.call("POST", "/v1/groups/default/canary", apiv1.CanarySet{BakeSeconds: 5}).want(200)
-	acme.call("POST", path+"/rules", apiv1.RuleCreate{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackSQLi}}).want(201)
-	f.propose(command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Reason: "invalid rule"}}})
+	acme.call("POST", path+"/rules", apiv1.RuleCreate{
+		ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackSQLi},
+	}).want(201)
+	f.propose(command.RolloutsAdvance{
+		Steps: []fleet.RolloutStep{
+			{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Reason: "invalid rule"},
+		},
+	})
 	var rule apiv1.RuleView
 	acme.call("GET", path+"/rules/r1", nil).want(200).into(&rule)
 	if c := rule.Change; c == nil || c.State != fleet.RolloutStopped || c.Reason != "invalid rule" || c.Node != "n1" {

@@ -73,7 +73,9 @@ func (a *API) ruleUpdate(ctx context.Context, in *RuleUpdateInput) (*Body[fleet.
 	if err := a.validateRule(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
-	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: server.Precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
+	r, err := propose[fleet.Rule](ctx, a, command.RulePut{
+		Put: server.Precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec,
+	})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
@@ -132,8 +134,9 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[apiv
 		return &Body[apiv1.RuleExplanation]{Body: out}, nil
 	}
 	err = a.addManagedVerdict(ctx, &out, sample.Case{
-		Request: q, Client: in.Body.Client, Host: h.Name, Mode: h.Spec.Mode, Source: source, Policy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity,
-		Rules: bundle, Switches: switches,
+		Request: q, Client: in.Body.Client, Host: h.Name, Mode: h.Spec.Mode, Source: source, Policy: h.Spec.FailPolicy,
+		Sensitivity: h.Spec.Sensitivity,
+		Rules:       bundle, Switches: switches,
 	})
 	if err != nil {
 		out.Note = "this explanation excludes the managed rules: " + fleet.AsError(err).Message
@@ -190,7 +193,8 @@ func (a *API) servingHost(tenant fleet.TenantID, name fleet.HostName) (fleet.Hos
 			return h, nil
 		}
 	}
-	return fleet.Host{}, fleet.NewError(fleet.ErrNotFound, "host", "%s is not a host of tenant %s: explain a request to one of its hosts", name, tenant)
+	return fleet.Host{}, fleet.NewError(fleet.ErrNotFound, "host",
+		"%s is not a host of tenant %s: explain a request to one of its hosts", name, tenant)
 }
 
 // markMasked flags the masked points in e and returns them. Their values stay visible, because the caller supplied
@@ -218,7 +222,9 @@ type RuleImportInput struct {
 func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[apiv1.RuleImportResult], error) {
 	base := command.RulesBase{}
 	cmd := command.RulesImport{Tenant: in.tenant(), Base: &base}
-	out := apiv1.RuleImportResult{DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}}
+	out := apiv1.RuleImportResult{
+		DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{},
+	}
 	current := map[fleet.RuleID]fleet.Rule{}
 	for _, r := range a.view().RulesOf(cmd.Tenant) {
 		current[r.ID] = r
@@ -266,7 +272,11 @@ func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[apiv1.
 		return &Body[apiv1.RuleImportResult]{Body: out}, nil
 	}
 	done, err := propose[command.RulesImported](ctx, a, cmd)
-	return &Body[apiv1.RuleImportResult]{Body: apiv1.RuleImportResult{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
+	return &Body[apiv1.RuleImportResult]{
+		Body: apiv1.RuleImportResult{
+			Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged,
+		},
+	}, err
 }
 
 // sameSpec reports whether two specs are equal, treating empty and nil lists alike.
@@ -366,7 +376,9 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[apiv1.Rule
 }
 
 // visitRecentEvents visits the newest events of the last week. partial reports that it stopped at the limit.
-func (a *API) visitRecentEvents(ctx context.Context, tenant fleet.TenantID, visit func(fleet.Event)) (partial bool, err error) {
+func (a *API) visitRecentEvents(
+	ctx context.Context, tenant fleet.TenantID, visit func(fleet.Event),
+) (partial bool, err error) {
 	q := events.Query{Tenant: tenant, Since: a.o.Now().Add(-impactDays * 24 * time.Hour), Limit: events.MaxLimit}
 	for seen := 0; ; {
 		page, err := a.o.Events.Query(ctx, q)

@@ -69,10 +69,12 @@ func (a *API) snapshotSave(ctx context.Context, _ *ReadQuery) (*huma.StreamRespo
 		w.Header().Set("Content-Type", snapshot.MediaType)
 		e, err := backup.Write(server.NewDownloadWriter(ctx, w), source)
 		if err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "failed to send snapshot", "request_id", server.CallerOf(ctx).RequestID, "err", err)
+			a.o.Telemetry.Logger.WarnContext(ctx, "failed to send snapshot", "request_id",
+				server.CallerOf(ctx).RequestID, "err", err)
 			panic(http.ErrAbortHandler) // the client must detect the truncation
 		}
-		a.o.Telemetry.Logger.InfoContext(ctx, "snapshot sent", "request_id", server.CallerOf(ctx).RequestID, "actor", server.CallerOf(ctx).Name(), "index", e.Index, "bytes", e.Bytes)
+		a.o.Telemetry.Logger.InfoContext(ctx, "snapshot sent", "request_id", server.CallerOf(ctx).RequestID, "actor",
+			server.CallerOf(ctx).Name(), "index", e.Index, "bytes", e.Bytes)
 	}}, nil
 }
 
@@ -109,11 +111,13 @@ func (a *API) snapshotRestore(ctx context.Context, in *RestoreInput) (*huma.Stre
 		r, w := humago.Unwrap(hc)
 		rec, err := a.restoreBody(ctx, approved, r.Body, digest, statement)
 		if err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "restore rejected", "request_id", server.CallerOf(ctx).RequestID, "err", err)
+			a.o.Telemetry.Logger.WarnContext(ctx, "restore rejected", "request_id", server.CallerOf(ctx).RequestID,
+				"err", err)
 			server.WriteError(ctx, w, err)
 			return
 		}
-		a.o.Telemetry.Logger.WarnContext(ctx, "state restored from a snapshot", "request_id", server.CallerOf(ctx).RequestID, "actor", server.CallerOf(ctx).Name(), "incarnation", rec.Number)
+		a.o.Telemetry.Logger.WarnContext(ctx, "state restored from a snapshot", "request_id",
+			server.CallerOf(ctx).RequestID, "actor", server.CallerOf(ctx).Name(), "incarnation", rec.Number)
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusCreated)
 		_ = json.NewEncoder(w).Encode(rec) // a disconnected client can find the record in the incarnation list
@@ -128,8 +132,9 @@ func (a *API) verifyStatement(text string) (fleet.SignedIncarnation, error) {
 		err = fleet.DecodeStrict(b, &s)
 	}
 	if err != nil || text == "" {
-		return s, fleet.Invalid("statement", "a restore requires an incarnation statement signed by the recovery key (header "+
-			"Edgefleet-Statement): fleetctl creates it with --recovery-key")
+		return s, fleet.Invalid("statement",
+			"a restore requires an incarnation statement signed by the recovery key (header "+
+				"Edgefleet-Statement): fleetctl creates it with --recovery-key")
 	}
 	c, _ := a.view().Cluster()
 	_, err = manifest.VerifyIncarnation(s, c.RecoveryKey, c.ID)
@@ -138,7 +143,9 @@ func (a *API) verifyStatement(text string) (fleet.SignedIncarnation, error) {
 
 // restoreBody validates the whole snapshot before proposing any of it. The final restore command uses the approved
 // context, which may carry an approval.
-func (a *API) restoreBody(ctx, approved context.Context, body io.Reader, digest []byte, s fleet.SignedIncarnation) (fleet.IncarnationRecord, error) {
+func (a *API) restoreBody(
+	ctx, approved context.Context, body io.Reader, digest []byte, s fleet.SignedIncarnation,
+) (fleet.IncarnationRecord, error) {
 	var none fleet.IncarnationRecord
 	if err := a.o.Keys.Check(); err != nil {
 		return none, err
@@ -156,8 +163,9 @@ func (a *API) restoreBody(ctx, approved context.Context, body io.Reader, digest 
 		return none, err
 	}
 	if c, _ := a.view().Cluster(); loaded.Envelope.Cluster != c.ID {
-		return none, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot is from cluster %s, but this is %s: to recover that cluster, run 'controlplane init "+
-			"--from-snapshot' on an empty machine", loaded.Envelope.Cluster, c.ID)
+		return none, fleet.NewError(fleet.ErrConflict, "snapshot",
+			"the snapshot is from cluster %s, but this is %s: to recover that cluster, run 'controlplane init "+
+				"--from-snapshot' on an empty machine", loaded.Envelope.Cluster, c.ID)
 	}
 	if err := a.checkSnapshotKeys(ctx, loaded.State.Read()); err != nil {
 		return none, err
@@ -165,7 +173,9 @@ func (a *API) restoreBody(ctx, approved context.Context, body io.Reader, digest 
 	return a.stageAndRestore(ctx, approved, f, loaded.Envelope, s)
 }
 
-func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snapshot.Envelope, s fleet.SignedIncarnation) (rec fleet.IncarnationRecord, err error) {
+func (a *API) stageAndRestore(
+	ctx, approved context.Context, f *os.File, e snapshot.Envelope, s fleet.SignedIncarnation,
+) (rec fleet.IncarnationRecord, err error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return rec, err
 	}
@@ -173,7 +183,8 @@ func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snaps
 	defer func() {
 		if err != nil { // drop the staged parts; the next restore also clears them
 			// the token may have been revoked
-			cleanupCtx := server.WithCaller(context.WithoutCancel(ctx), server.Caller{RequestID: server.CallerOf(ctx).RequestID})
+			cleanupCtx := server.WithCaller(context.WithoutCancel(ctx),
+				server.Caller{RequestID: server.CallerOf(ctx).RequestID})
 			_, dropErr := propose[any](cleanupCtx, a, command.SnapshotStage{Restore: id})
 			if dropErr != nil {
 				a.o.Telemetry.Logger.WarnContext(ctx, "failed to drop staged restore parts", "restore", id, "err", dropErr)
@@ -195,7 +206,8 @@ func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snaps
 		}
 		parts++
 	}
-	return propose[fleet.IncarnationRecord](approved, a, command.ClusterRestore{Restore: id, Parts: parts, SHA256: e.SHA256, Statement: s})
+	return propose[fleet.IncarnationRecord](approved, a,
+		command.ClusterRestore{Restore: id, Parts: parts, SHA256: e.SHA256, Statement: s})
 }
 
 func (a *API) incarnationList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[fleet.IncarnationRecord]], error) {
@@ -206,13 +218,16 @@ func (a *API) incarnationList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page
 	return &Body[apiv1.Page[fleet.IncarnationRecord]]{Body: apiv1.Page[fleet.IncarnationRecord]{Items: items}}, nil
 }
 
-func (a *API) incarnationStart(ctx context.Context, in *Input[apiv1.IncarnationStart]) (*Body[fleet.IncarnationRecord], error) {
+func (a *API) incarnationStart(
+	ctx context.Context, in *Input[apiv1.IncarnationStart],
+) (*Body[fleet.IncarnationRecord], error) {
 	c, _ := a.view().Cluster()
 	i, err := manifest.VerifyIncarnation(in.Body.Statement, c.RecoveryKey, c.ID)
 	if err != nil {
 		return nil, err
 	}
-	rec, err := propose[fleet.IncarnationRecord](ctx, a, command.IncarnationStart{Number: i.Number, Cause: fleet.IncarnationByOperator, Statement: in.Body.Statement})
+	rec, err := propose[fleet.IncarnationRecord](ctx, a,
+		command.IncarnationStart{Number: i.Number, Cause: fleet.IncarnationByOperator, Statement: in.Body.Statement})
 	return &Body[fleet.IncarnationRecord]{Body: rec}, err
 }
 
@@ -244,7 +259,8 @@ func (a *API) spool(body io.Reader, want []byte) (f *os.File, err error) {
 	case err != nil:
 		err = fleet.NewError(fleet.ErrUnavailable, "body", "the upload was interrupted and nothing was changed (%v)", err)
 	case subtle.ConstantTimeCompare(sum.Sum(nil), want) != 1:
-		err = fleet.Invalid("body", "the upload does not match its Content-Digest header and nothing was changed: send it again")
+		err = fleet.Invalid("body",
+			"the upload does not match its Content-Digest header and nothing was changed: send it again")
 	}
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)

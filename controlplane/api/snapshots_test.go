@@ -35,7 +35,9 @@ func (a testClient) save() ([]byte, snapshot.Envelope) {
 
 func (f *fixture) signed(number uint64) fleet.SignedIncarnation {
 	f.t.Helper()
-	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: f.cluster.ID, Number: number, ManifestKeys: f.cluster.ManifestKeys}, f.recovery)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{
+		Cluster: f.cluster.ID, Number: number, ManifestKeys: f.cluster.ManifestKeys,
+	}, f.recovery)
 	must(f.t, err)
 	return s
 }
@@ -84,14 +86,16 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 	f := open(t, 3)
 	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "acme"}).want(201)
 	file, e := f.at(1, f.operator).save() // forwarded by a follower
-	if before := f.hashes()[0]; e.StateHash != before || e.Member != "m1" || e.Rows["tenants"] != 1 || e.Cluster != f.cluster.ID {
+	if before := f.hashes()[0]; e.StateHash != before || e.Member != "m1" || e.Rows["tenants"] != 1 ||
+		e.Cluster != f.cluster.ID {
 		t.Errorf("%+v, want the hash %s", e, before)
 	}
 	f.op().call("POST", "/v1/tenants", apiv1.TenantCreate{ID: "late"}).want(201)
 	// forwarded by another follower
 	status, body := f.at(2, f.operator).restore(bytes.NewReader(file), digestOf(file), f.statement(2))
 	var rec fleet.IncarnationRecord
-	if err := json.Unmarshal(body, &rec); status != 201 || err != nil || rec.Number != 2 || rec.Snapshot == nil || rec.Snapshot.StateHash != e.StateHash {
+	if err := json.Unmarshal(body, &rec); status != 201 || err != nil || rec.Number != 2 || rec.Snapshot == nil ||
+		rec.Snapshot.StateHash != e.StateHash {
 		t.Fatalf("%d %s", status, body)
 	}
 	f.op().call("GET", "/v1/tenants/late", nil).want(404)
@@ -165,10 +169,12 @@ func TestRestore_Rejections(t *testing.T) {
 		"with the running incarnation": {file, digestOf(file), f.statement(2)[:len(f.statement(2))-8], 422, ""},
 		"corrupt snapshot":             {corrupt, digestOf(corrupt), f.statement(2), 422, "corrupt"},
 		"truncated snapshot":           {file[:len(file)/2], digestOf(file[:len(file)/2]), f.statement(2), 422, "truncated"},
-		"no snapshot":                  {[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "not a snapshot"},
-		"another cluster":              {foreign, digestOf(foreign), f.statement(2), 403, "key-encryption key"},
-		"another KEK":                  {sameNameOtherKEK, digestOf(sameNameOtherKEK), f.statement(2), 403, "from escrow"},
-		"empty body":                   {nil, digestOf(nil), f.statement(2), 422, "not a snapshot"},
+		"no snapshot": {
+			[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "not a snapshot",
+		},
+		"another cluster": {foreign, digestOf(foreign), f.statement(2), 403, "key-encryption key"},
+		"another KEK":     {sameNameOtherKEK, digestOf(sameNameOtherKEK), f.statement(2), 403, "from escrow"},
+		"empty body":      {nil, digestOf(nil), f.statement(2), 422, "not a snapshot"},
 	} {
 		status, body := f.op().restore(bytes.NewReader(tt.file), tt.digest, tt.statement)
 		if status != tt.status || !strings.Contains(string(body), tt.want) {
@@ -215,7 +221,8 @@ func TestIncarnationStartAndDrills(t *testing.T) {
 	signed := f.signed(9)
 	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: signed}).want(201)
 	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: signed}).want(409)
-	f.op().call("POST", "/v1/cluster/incarnations", apiv1.IncarnationStart{Statement: fleet.SignedIncarnation{Statement: []byte("x"), Signature: []byte("y")}}).want(403)
+	f.op().call("POST", "/v1/cluster/incarnations",
+		apiv1.IncarnationStart{Statement: fleet.SignedIncarnation{Statement: []byte("x"), Signature: []byte("y")}}).want(403)
 	if c, _ := f.members[0].state.Read().Cluster(); c.Incarnation != 9 {
 		t.Errorf("incarnation %d", c.Incarnation)
 	}

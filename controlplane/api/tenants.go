@@ -53,14 +53,17 @@ func (a *API) registerTenants() {
 }
 
 func (a *API) tenantList(_ context.Context, in *ListQuery) (*Body[apiv1.Page[fleet.Tenant]], error) {
-	return page(a.view().TenantsAfter(in.Cursor, in.Limit+1), in.Limit, func(t fleet.Tenant) string { return string(t.ID) }), nil
+	return page(a.view().TenantsAfter(in.Cursor, in.Limit+1), in.Limit,
+		func(t fleet.Tenant) string { return string(t.ID) }), nil
 }
 
 func (a *API) tenantCreate(ctx context.Context, in *Input[apiv1.TenantCreate]) (*Body[fleet.Tenant], error) {
 	b := in.Body
-	t, err := propose[fleet.Tenant](ctx, a, command.TenantPut{Put: command.Put{Create: true}, ID: b.ID, Spec: fleet.TenantSpec{
-		Name: b.Name, Form: orDefault(b.Form, fleet.SecurityEdge), Group: orDefault(b.Group, fleet.DefaultGroup), AllowedOrigins: b.AllowedOrigins, AllowedTargets: b.AllowedTargets, EventDays: b.EventDays,
-	}})
+	t, err := propose[fleet.Tenant](ctx, a,
+		command.TenantPut{Put: command.Put{Create: true}, ID: b.ID, Spec: fleet.TenantSpec{
+			Name: b.Name, Form: orDefault(b.Form, fleet.SecurityEdge), Group: orDefault(b.Group, fleet.DefaultGroup),
+			AllowedOrigins: b.AllowedOrigins, AllowedTargets: b.AllowedTargets, EventDays: b.EventDays,
+		}})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
 
@@ -101,7 +104,8 @@ func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fl
 		set(&t.Spec.AllowedOrigins, in.Body.AllowedOrigins)
 		set(&t.Spec.EventDays, in.Body.EventDays)
 		set(&t.Spec.AllowedTargets, in.Body.AllowedTargets)
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a,
+			command.TenantPut{Put: server.PreconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
@@ -165,7 +169,9 @@ func (a *API) registerCanary() {
 func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPolicy], error) {
 	p, ok := a.view().CanaryPolicy(fleet.GroupName(in.Name))
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s has no canary policy yet: the leader creates it shortly after the group, once all members run this version", in.Name)
+		return nil, fleet.NewError(fleet.ErrNotFound, "group",
+			"node group %s has no canary policy yet: the leader creates it shortly after the group, once all members "+
+				"run this version", in.Name)
 	}
 	return &Body[fleet.CanaryPolicy]{Body: p}, nil
 }

@@ -75,7 +75,10 @@ func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[apiv1.Page[fleet.Toke
 		return nil, err
 	}
 	var out []fleet.Token
-	for _, rec := range a.view().TokensAfter(t, q.Cursor, q.Limit+1, func(t fleet.Token) bool { return !idle || t.IdleSince(since) }) {
+	for _, rec := range a.view().TokensAfter(t, q.Cursor, q.Limit+1, func(t fleet.Token) bool {
+		return !idle ||
+			t.IdleSince(since)
+	}) {
 		out = append(out, rec.Token)
 	}
 	return page(out, q.Limit, func(t fleet.Token) string { return string(t.ID) }), nil
@@ -163,7 +166,8 @@ func (a *API) tokenRotate(ctx context.Context, in *Input[apiv1.TokenRotate]) (*B
 		return nil, err
 	}
 	if !old.ExpiresAt.IsZero() && t.ExpiresAt.After(a.o.Now().Add(lifetime)) { // rotation must not extend a short-lived token
-		return nil, fleet.Invalid("ttl", "%q exceeds the token's original lifetime of %s: request a new token with a longer lifetime", ttl, lifetime)
+		return nil, fleet.Invalid("ttl",
+			"%q exceeds the token's original lifetime of %s: request a new token with a longer lifetime", ttl, lifetime)
 	}
 	return a.issueToken(ctx, command.TokenIssue{Replaces: old.ID, IntroducedBy: a.introducer(old)}, t)
 }
@@ -232,5 +236,6 @@ func (a *API) requireAll(ctx context.Context, action string, needed fleet.Permis
 	for i, p := range missing {
 		names[i] = string(p)
 	}
-	return fleet.NewError(fleet.ErrDenied, "permission", "%s requires permissions that this token does not have: %s", action, strings.Join(names, ", "))
+	return fleet.NewError(fleet.ErrDenied, "permission", "%s requires permissions that this token does not have: %s",
+		action, strings.Join(names, ", "))
 }

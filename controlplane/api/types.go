@@ -86,7 +86,8 @@ func (a *API) restore(ctx context.Context, out any, o fleet.IdempotencyRecord) e
 }
 
 // secretOmittedNote replaces the secret in a replayed response.
-const secretOmittedNote = "the secret was shown once at creation and is not stored; if it is lost, revoke this token and create another"
+const secretOmittedNote = "the secret was shown once at creation and is not stored; if it is lost, revoke this token " +
+	"and create another"
 
 func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error {
 	b.Replayed = "true"
@@ -118,7 +119,9 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord
 		v.Note = secretOmittedNote
 	case *apiv1.IntegrationCreated:
 		if v.Kind == fleet.IntegrationWebhook {
-			v.Note = "the secret was shown once and cannot be shown again; if it is lost, run 'fleetctl integration set " + string(v.ID) + " --rotate-secret'"
+			v.Note = "the secret was shown once and cannot be shown again; if it is lost, run 'fleetctl integration set " +
+				string(v.ID) +
+				" --rotate-secret'"
 		}
 	case *apiv1.JoinTokenCreated:
 		v.Note = secretOmittedNote

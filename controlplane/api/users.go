@@ -234,7 +234,10 @@ func (a *API) users(tenant fleet.TenantID, q UserQuery) (*userPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	us := a.view().UsersAfter(tenant, fleet.UserID(q.Cursor), q.Limit+1, func(u fleet.User) bool { return !idle || u.IdleSince(since) })
+	us := a.view().UsersAfter(tenant, fleet.UserID(q.Cursor), q.Limit+1, func(u fleet.User) bool {
+		return !idle ||
+			u.IdleSince(since)
+	})
 	return page(us, q.Limit, func(u fleet.User) string { return string(u.ID) }), nil
 }
 
@@ -261,7 +264,8 @@ func (a *API) createUser(ctx context.Context, tenant fleet.TenantID, in apiv1.Us
 		return nil, err
 	}
 	u, err := propose[fleet.User](ctx, a, command.UserPut{
-		Put: command.Put{Create: true}, ID: id, Tenant: tenant, Spec: fleet.UserSpec{Name: in.Name, Email: in.Email, Roles: in.Roles},
+		Put: command.Put{Create: true}, ID: id, Tenant: tenant,
+		Spec: fleet.UserSpec{Name: in.Name, Email: in.Email, Roles: in.Roles},
 	})
 	return &userBody{Body: u}, err
 }
@@ -276,7 +280,9 @@ func (a *API) updateUser(ctx context.Context, name string, tenant fleet.TenantID
 }
 
 // editUser applies edit to a user. The caller must have all of the user's permissions, before and after the edit.
-func (a *API) editUser(ctx context.Context, name string, tenant fleet.TenantID, edit func(*fleet.UserSpec)) (fleet.User, error) {
+func (a *API) editUser(
+	ctx context.Context, name string, tenant fleet.TenantID, edit func(*fleet.UserSpec),
+) (fleet.User, error) {
 	return server.RetryOnConflict(ctx, func() (fleet.User, error) {
 		u, err := a.manageableUser(ctx, name, tenant)
 		if err != nil {
@@ -286,11 +292,15 @@ func (a *API) editUser(ctx context.Context, name string, tenant fleet.TenantID, 
 		if err := a.requireAll(ctx, "granting these roles", a.view().UserPermissions(u)); err != nil {
 			return u, err
 		}
-		return propose[fleet.User](ctx, a, command.UserPut{Put: server.PreconditionFor(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec})
+		return propose[fleet.User](ctx, a, command.UserPut{
+			Put: server.PreconditionFor(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec,
+		})
 	})
 }
 
-func (a *API) setUserDisabled(ctx context.Context, name string, tenant fleet.TenantID, disabled bool) (*userRevokedBody, error) {
+func (a *API) setUserDisabled(
+	ctx context.Context, name string, tenant fleet.TenantID, disabled bool,
+) (*userRevokedBody, error) {
 	u, err := a.editUser(ctx, name, tenant, func(spec *fleet.UserSpec) { spec.Disabled = disabled })
 	if err != nil {
 		return nil, err
@@ -421,7 +431,9 @@ func (a *API) roles(tenant fleet.TenantID) *rolePage {
 	out := apiv1.Page[apiv1.Role]{}
 	for _, name := range fleet.BuiltinRoles() {
 		p, _ := fleet.BuiltinPermissions(name)
-		out.Items = append(out.Items, apiv1.Role{Name: name, Builtin: true, Tenant: tenant, Permissions: p.InScope(tenant).List()})
+		out.Items = append(out.Items, apiv1.Role{
+			Name: name, Builtin: true, Tenant: tenant, Permissions: p.InScope(tenant).List(),
+		})
 	}
 	for _, r := range a.view().RolesOf(tenant) {
 		out.Items = append(out.Items, roleView(r))
@@ -438,7 +450,8 @@ func (a *API) createRole(ctx context.Context, tenant fleet.TenantID, in apiv1.Ro
 		return nil, err
 	}
 	r, err := propose[fleet.CustomRole](ctx, a, command.RolePut{Role: fleet.CustomRole{
-		Key: fleet.RoleKey(in.Name, tenant), Name: in.Name, Tenant: tenant, Comment: in.Comment, Permissions: normalizePermissions(in.Permissions),
+		Key: fleet.RoleKey(in.Name, tenant), Name: in.Name, Tenant: tenant, Comment: in.Comment,
+		Permissions: normalizePermissions(in.Permissions),
 	}})
 	return &roleBody{Body: roleView(r)}, err
 }
@@ -465,7 +478,8 @@ func (a *API) accessUpdate(ctx context.Context, in *Input[apiv1.AccessUpdate]) (
 		p := a.view().Access()
 		set(&p.TwoPersonApproval, in.Body.TwoPersonApproval)
 		set(&p.MaxTokenDays, in.Body.MaxTokenDays)
-		return propose[fleet.AccessPolicy](ctx, a, command.AccessPut{IfRevision: server.PreconditionFor(ctx, p.Meta).IfRevision, Policy: p})
+		return propose[fleet.AccessPolicy](ctx, a,
+			command.AccessPut{IfRevision: server.PreconditionFor(ctx, p.Meta).IfRevision, Policy: p})
 	})
 	return &Body[fleet.AccessPolicy]{Body: p}, err
 }

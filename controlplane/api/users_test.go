@@ -63,7 +63,8 @@ func TestAuthorize_RoleMatrix(t *testing.T) {
 						want = 403
 					case strings.Contains(path, "{tenant}") && tenant == "blue" && o.Scope != "an operator token":
 						want = 404
-					case !granted.Has(fleet.Permission(o.Permission)), fleet.Authorize(fleet.DutyID(o.Duty), fleet.SecurityEdge, party) != nil:
+					case !granted.Has(fleet.Permission(o.Permission)), fleet.Authorize(fleet.DutyID(o.Duty),
+						fleet.SecurityEdge, party) != nil:
 						want = 403
 					}
 					var body any
@@ -72,7 +73,8 @@ func TestAuthorize_RoleMatrix(t *testing.T) {
 					}
 					got := a.call(strings.ToUpper(method), fillPath(path), body)
 					calls++
-					if want == 403 && got.status != 403 || want == 404 && got.status != 404 || want == 200 && (got.status == 401 || got.status == 403) {
+					if want == 403 && got.status != 403 || want == 404 && got.status != 404 ||
+						want == 200 && (got.status == 401 || got.status == 403) {
 						t.Errorf("%s of %q: %s: got %d %s, want %d", role, tenant, o.ID, got.status, got.body, want)
 					}
 				}
@@ -85,7 +87,8 @@ func TestAuthorize_RoleMatrix(t *testing.T) {
 }
 
 func fillPath(path string) string {
-	path = strings.NewReplacer("{tenant}", "red", "{host}", "zz.example.com", "{digest}", "sha256:"+strings.Repeat("0", 64)).Replace(path)
+	path = strings.NewReplacer("{tenant}", "red", "{host}", "zz.example.com", "{digest}",
+		"sha256:"+strings.Repeat("0", 64)).Replace(path)
 	for {
 		from, rest, ok := strings.Cut(path, "{")
 		if !ok {
@@ -155,33 +158,45 @@ func TestAuthorize_NoPrivilegeEscalation(t *testing.T) {
 	// May manage users and tokens, but not hosts.
 	limited := []fleet.Permission{fleet.PermUsersRead, fleet.PermUsersWrite, fleet.PermTokensRead, fleet.PermTokensWrite}
 	f.op().call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "manager", Permissions: limited}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "manager1", Roles: []fleet.RoleName{"manager"}}).want(201)
-	f.op().call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "admin1", Roles: []fleet.RoleName{"administrator"}}).want(201)
+	f.op().call("POST", "/v1/tenants/red/users",
+		apiv1.UserCreate{ID: "manager1", Roles: []fleet.RoleName{"manager"}}).want(201)
+	f.op().call("POST", "/v1/tenants/red/users",
+		apiv1.UserCreate{ID: "admin1", Roles: []fleet.RoleName{"administrator"}}).want(201)
 	var adminToken apiv1.TokenCreated
 	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "admin1"}).want(201).into(&adminToken)
 	f.op().call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1"}).want(201).into(&manager)
 	asManager := f.at(0, manager.Secret)
 	for name, got := range map[string]response{
-		"create user with stronger role":    asManager.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
-		"grant self a stronger role":        asManager.call("PATCH", "/v1/tenants/red/users/manager1", apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
-		"create stronger role":              asManager.call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
+		"create user with stronger role": asManager.call("POST", "/v1/tenants/red/users",
+			apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
+		"grant self a stronger role": asManager.call("PATCH", "/v1/tenants/red/users/manager1",
+			apiv1.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
+		"create stronger role": asManager.call("POST", "/v1/tenants/red/roles",
+			apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
 		"create unrestricted service token": asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{}),
-		"create stronger service token":     asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
-		"create administrator token":        asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "admin1"}),
-		"delete administrator":              asManager.call("DELETE", "/v1/tenants/red/users/admin1", nil),
-		"disable administrator":             asManager.call("POST", "/v1/tenants/red/users/admin1/disable", nil),
-		"revoke stronger token":             asManager.call("DELETE", "/v1/tenants/red/tokens/"+string(adminToken.ID), nil),
-		"create operator user":              asManager.call("POST", "/v1/users", apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
+		"create stronger service token": asManager.call("POST", "/v1/tenants/red/tokens",
+			apiv1.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
+		"create administrator token": asManager.call("POST", "/v1/tenants/red/tokens",
+			apiv1.TokenCreate{User: "admin1"}),
+		"delete administrator":  asManager.call("DELETE", "/v1/tenants/red/users/admin1", nil),
+		"disable administrator": asManager.call("POST", "/v1/tenants/red/users/admin1/disable", nil),
+		"revoke stronger token": asManager.call("DELETE", "/v1/tenants/red/tokens/"+string(adminToken.ID), nil),
+		"create operator user": asManager.call("POST", "/v1/users",
+			apiv1.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
 	} {
 		if got.status != 403 {
 			t.Errorf("%s: got %d %s, want 403", name, got.status, got.body)
 		}
 	}
-	asManager.call("POST", "/v1/tenants/red/users", apiv1.UserCreate{ID: "manager2", Roles: []fleet.RoleName{"manager"}}).want(201)
+	asManager.call("POST", "/v1/tenants/red/users",
+		apiv1.UserCreate{ID: "manager2", Roles: []fleet.RoleName{"manager"}}).want(201)
 
 	// A restricted token cannot create or rotate to a broader token.
 	var narrow, rotated apiv1.TokenCreated
-	asManager.call("POST", "/v1/tenants/red/tokens", apiv1.TokenCreate{User: "manager1", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
+	asManager.call("POST", "/v1/tenants/red/tokens",
+		apiv1.TokenCreate{
+			User: "manager1", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite},
+		}).want(201).into(&narrow)
 	var who apiv1.Whoami
 	f.at(0, narrow.Secret).call("GET", "/v1/whoami", nil).want(200).into(&who)
 	if diff := cmp.Diff([]fleet.Permission{fleet.PermTokensWrite}, who.Permissions); diff != "" {
@@ -219,7 +234,8 @@ func TestTokenCreate_Lifetime(t *testing.T) {
 			t.Errorf("%+v: %d %s", test.in, got.status, got.body)
 		} else if test.status == 201 {
 			got.into(&created)
-			if got := created.ExpiresAt.Sub(created.CreatedAt); test.lifetime == 0 != created.ExpiresAt.IsZero() || test.lifetime != 0 && (got-test.lifetime).Abs() > time.Minute {
+			if got := created.ExpiresAt.Sub(created.CreatedAt); test.lifetime == 0 != created.ExpiresAt.IsZero() ||
+				test.lifetime != 0 && (got-test.lifetime).Abs() > time.Minute {
 				t.Errorf("%+v: got lifetime %s", test.in, got)
 			}
 		}
@@ -249,7 +265,8 @@ func TestAuthenticate_UniformFailures(t *testing.T) {
 		first := ""
 		for name, token := range map[string]string{
 			"unknown": fleet.FormatToken("tok-x", secret), "wrong secret": fleet.FormatToken(fleet.TokenID(id), secret),
-			"mistyped": alice[:len(alice)-1] + "x", "ended": fleet.FormatToken("tok-ended", secret), "disabled": bob, "deleted": gone, "garbage": "x",
+			"mistyped": alice[:len(alice)-1] + "x", "ended": fleet.FormatToken("tok-ended", secret), "disabled": bob,
+			"deleted": gone, "garbage": "x",
 		} {
 			got := f.at(i, token).call("GET", "/v1/whoami", nil).want(401)
 			got.RequestID, got.TraceID = "", ""
@@ -298,7 +315,8 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 	}
 	var ended apiv1.UserRevoked
 	f.at(1, tenantAdmin).call("POST", "/v1/tenants/red/users/carol/disable", nil).want(200).into(&ended)
-	if diff := cmp.Diff(apiv1.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}}, ended.Settled); diff != "" {
+	if diff := cmp.Diff(apiv1.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}},
+		ended.Settled); diff != "" {
 		t.Error(diff)
 	}
 	for i := range f.members {
@@ -365,9 +383,11 @@ func TestUsers_TenantIsolation(t *testing.T) {
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	for _, token := range []string{red, blue} { // the same name in two tenants does not conflict
 		tenant := map[string]string{red: "red", blue: "blue"}[token]
-		f.at(0, token).call("POST", "/v1/tenants/"+tenant+"/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
+		f.at(0, token).call("POST", "/v1/tenants/"+tenant+"/users",
+			apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	}
-	f.at(0, red).call("POST", "/v1/tenants/red/roles", apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}).want(201)
+	f.at(0, red).call("POST", "/v1/tenants/red/roles",
+		apiv1.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}).want(201)
 	f.at(0, blue).call("POST", "/v1/tenants/blue/users", apiv1.UserCreate{ID: "bob", Roles: []fleet.RoleName{"r"}}).want(404)
 	f.at(0, red).call("DELETE", "/v1/tenants/blue/users/alice", nil).want(404)
 	f.at(0, red).call("GET", "/v1/tenants/red/users/alice@blue", nil).want(404)
@@ -387,10 +407,12 @@ func TestUsers_TenantIsolation(t *testing.T) {
 
 func TestAudit_RecordsReason(t *testing.T) {
 	f := open(t, 2)
-	f.at(1, f.operator).with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/users", apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{}}).want(201)
+	f.at(1, f.operator).with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/users",
+		apiv1.UserCreate{ID: "alice", Roles: []fleet.RoleName{}}).want(201)
 	entries := f.audit()
 	if e := entries[len(entries)-1]; e.Reason != "ticket 7" {
 		t.Errorf("got %+v", e)
 	}
-	f.op().with("Edgefleet-Reason", strings.Repeat("x", fleet.MaxCommentLength+1)).call(http.MethodPost, "/v1/users", apiv1.UserCreate{ID: "bob"}).want(413)
+	f.op().with("Edgefleet-Reason", strings.Repeat("x", fleet.MaxCommentLength+1)).call(http.MethodPost, "/v1/users",
+		apiv1.UserCreate{ID: "bob"}).want(413)
 }

@@ -16,9 +16,21 @@ import (
 // edgeNode enrolls a serving node in a region.
 func (f *fixture) edgeNode(id fleet.NodeID, region fleet.RegionName, addr string) {
 	f.t.Helper()
-	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("join-" + string(id)), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: region, ExpiresAt: time.Now().UTC().Add(10 * time.Minute)}, Hash: make([]byte, fleet.HashBytes)}})
-	f.propose(command.NodeEnroll{Token: fleet.TokenID("join-" + string(id)), ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr(addr)}}})
-	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}}})
+	f.propose(command.JoinTokenPut{
+		Token: fleet.JoinTokenRecord{
+			JoinToken: fleet.JoinToken{
+				ID: fleet.TokenID("join-" + string(id)), Kind: fleet.JoinNode, Group: fleet.DefaultGroup,
+				Region: region, ExpiresAt: time.Now().UTC().Add(10 * time.Minute),
+			}, Hash: make([]byte, fleet.HashBytes),
+		},
+	})
+	f.propose(command.NodeEnroll{
+		Token: fleet.TokenID("join-" + string(id)), ID: id,
+		Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr(addr)}},
+	})
+	f.propose(command.NodesReport{
+		Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}},
+	})
 }
 
 func TestRegion_WithdrawAndRestore(t *testing.T) {
@@ -41,7 +53,8 @@ func TestRegion_WithdrawAndRestore(t *testing.T) {
 	before := len(f.audit())
 	f.op().call("POST", "/v1/regions/eu/withdraw", apiv1.RegionWithdraw{}).want(200)
 	inDNS(map[fleet.RegionName]int{"eu": 0, "us": 1})
-	if p := f.op().call("POST", "/v1/regions/us/withdraw", apiv1.RegionWithdraw{}).want(409); !strings.Contains(p.Detail, "no healthy node of group default is left") {
+	if p := f.op().call("POST", "/v1/regions/us/withdraw",
+		apiv1.RegionWithdraw{}).want(409); !strings.Contains(p.Detail, "no healthy node of group default is left") {
 		t.Error(p.Detail)
 	}
 	f.op().call("POST", "/v1/regions/us/withdraw", apiv1.RegionWithdraw{Force: true}).want(200)

@@ -328,7 +328,9 @@ func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntr
 	if errors.Is(err, os.ErrNotExist) {
 		reason = "the local file is missing"
 	}
-	return nil, fleet.NewError(fleet.ErrUnavailable, "audit", "cannot read the audit segment with entries %d to %d: %s, and no reachable member has a copy (%s)", s.From, s.To, reason, strings.TrimPrefix(l.path(s), l.o.Dir+"/"))
+	return nil, fleet.NewError(fleet.ErrUnavailable, "audit",
+		"cannot read the audit segment with entries %d to %d: %s, and no reachable member has a copy (%s)", s.From,
+		s.To, reason, strings.TrimPrefix(l.path(s), l.o.Dir+"/"))
 }
 
 func (l *Log) instrument() {

@@ -60,7 +60,9 @@ func open(t testing.TB, n int) *cluster {
 	}
 	w.propose(command.ClusterInit{
 		Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example.net", AuditKey: key.Public().(ed25519.PublicKey)}}, //nolint:forcetypeassert // always an Ed25519 key
-		Member:  fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)},
+		Member:  fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{
+			Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes),
+		},
 	})
 	return w
 }
@@ -91,7 +93,9 @@ func (m *member) open(w *cluster) {
 func (w *cluster) propose(b command.Body) {
 	w.t.Helper()
 	w.now = w.now.Add(time.Second)
-	_, err := w.Propose(w.t.Context(), command.Header{Time: w.now, Actor: fleet.Actor{Name: "token/op", Party: fleet.Vendor}, RequestID: fmt.Sprint("r", w.LastIndex())}, b)
+	_, err := w.Propose(w.t.Context(), command.Header{
+		Time: w.now, Actor: fleet.Actor{Name: "token/op", Party: fleet.Vendor}, RequestID: fmt.Sprint("r", w.LastIndex()),
+	}, b)
 	must(w.t, err)
 }
 
@@ -99,7 +103,10 @@ func (w *cluster) propose(b command.Body) {
 func (w *cluster) write(n int) {
 	w.t.Helper()
 	for i := range n {
-		w.propose(command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d-%d", i%5, w.LastIndex())), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
+		w.propose(command.TenantPut{
+			Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d-%d", i%5, w.LastIndex())),
+			Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+		})
 	}
 }
 
@@ -109,7 +116,8 @@ func (w *cluster) lead(i, keep int) {
 	for range 3 {
 		ctx, cancel := context.WithCancel(w.t.Context())
 		l := leader.New(leader.Options{
-			State: w.members[i].state, Proposer: w, Sign: sign, Retain: keep, Interval: time.Millisecond, Now: func() time.Time { return w.now },
+			State: w.members[i].state, Proposer: w, Sign: sign, Retain: keep, Interval: time.Millisecond,
+			Now:    func() time.Time { return w.now },
 			Voters: func() []fleet.MemberID { cancel(); return []fleet.MemberID{"m1", "m2", "m3"}[:len(w.members)] },
 			Inventory: func(_ context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
 				held := map[fleet.Digest]bool{}
@@ -222,8 +230,9 @@ func TestLog_ReadsArchivedEntries(t *testing.T) {
 			t.Errorf("%s: got %d entries forward and %d backward", m.id, len(got), len(back))
 		}
 		for name, q := range map[string]audit.Query{
-			"tenant": {Tenant: got[100].Tenant}, "object": {Object: got[100].Object}, "request": {RequestID: got[100].RequestID},
-			"times": {Since: got[100].Time, Until: got[101].Time},
+			"tenant": {Tenant: got[100].Tenant}, "object": {Object: got[100].Object},
+			"request": {RequestID: got[100].RequestID},
+			"times":   {Since: got[100].Time, Until: got[101].Time},
 		} {
 			for _, q.Newest = range []bool{false, true} {
 				if one := m.all(t, q); len(one) != 1 || one[0].Seq != 101 {
@@ -365,7 +374,13 @@ func TestCheckpoint_SignsPendingEntries(t *testing.T) {
 func TestJoinTokens_ReapedAfterExpiry(t *testing.T) {
 	w := open(t, 1)
 	for i, ttl := range []time.Duration{time.Minute, 12 * time.Hour} {
-		w.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID(fmt.Sprint("j", i)), Kind: fleet.JoinMember, ExpiresAt: noon.Add(ttl)}, Hash: make([]byte, fleet.HashBytes)}})
+		w.propose(command.JoinTokenPut{
+			Token: fleet.JoinTokenRecord{
+				JoinToken: fleet.JoinToken{
+					ID: fleet.TokenID(fmt.Sprint("j", i)), Kind: fleet.JoinMember, ExpiresAt: noon.Add(ttl),
+				}, Hash: make([]byte, fleet.HashBytes),
+			},
+		})
 	}
 	w.now = noon.Add(25 * time.Hour)
 	w.lead(0, 1000)

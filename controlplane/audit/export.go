@@ -34,7 +34,8 @@ func (l *Log) Export(ctx context.Context, x Export) ([]byte, error) {
 		x.Until = head.Seq
 	}
 	if x.From == 0 || x.Until > head.Seq || x.From > x.Until+1 {
-		return nil, fleet.Invalid("from", "there are no audit entries from %d to %d: the newest is %d", x.From, x.Until, head.Seq)
+		return nil, fleet.Invalid("from", "there are no audit entries from %d to %d: the newest is %d", x.From,
+			x.Until, head.Seq)
 	}
 	prev, err := l.hashAt(ctx, v, x.From-1)
 	if err != nil {

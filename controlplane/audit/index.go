@@ -40,7 +40,10 @@ func term(kind byte, name string) (a, b uint64) {
 }
 
 func terms(e fleet.AuditEntry) map[byte]string {
-	return map[byte]string{termTenant: string(e.Tenant), termActor: e.Name, termOperation: e.Operation, termObject: e.Object, termRequest: e.RequestID}
+	return map[byte]string{
+		termTenant: string(e.Tenant), termActor: e.Name, termOperation: e.Operation, termObject: e.Object,
+		termRequest: e.RequestID,
+	}
 }
 
 func newIndex(s fleet.AuditSegment, entries []fleet.AuditEntry) *index {

@@ -35,15 +35,18 @@ type Page struct {
 const maxReads = 16
 
 func (q Query) match(e fleet.AuditEntry) bool {
-	return (q.Tenant == "" || e.Tenant == q.Tenant) && (q.Actor == "" || e.Name == q.Actor) && (q.Operation == "" || e.Operation == q.Operation) &&
+	return (q.Tenant == "" || e.Tenant == q.Tenant) && (q.Actor == "" || e.Name == q.Actor) && (q.Operation == "" ||
+		e.Operation == q.Operation) &&
 		(q.Object == "" || e.Object == q.Object) && (q.RequestID == "" || e.RequestID == q.RequestID) &&
 		(q.Since.IsZero() || !e.Time.Before(q.Since)) && (q.Until.IsZero() || e.Time.Before(q.Until))
 }
 
 // mayMatch reports whether a segment may contain matching entries.
 func (q Query) mayMatch(x *index) bool {
-	return x.mayContain(termTenant, string(q.Tenant)) && x.mayContain(termActor, q.Actor) && x.mayContain(termOperation, q.Operation) && x.mayContain(termObject, q.Object) &&
-		x.mayContain(termRequest, q.RequestID) && (q.Since.IsZero() || !x.last.Before(q.Since)) && (q.Until.IsZero() || x.first.Before(q.Until))
+	return x.mayContain(termTenant, string(q.Tenant)) && x.mayContain(termActor, q.Actor) && x.mayContain(termOperation,
+		q.Operation) && x.mayContain(termObject, q.Object) &&
+		x.mayContain(termRequest, q.RequestID) && (q.Since.IsZero() || !x.last.Before(q.Since)) && (q.Until.IsZero() ||
+		x.first.Before(q.Until))
 }
 
 // List runs a query over the archived segments and the state.

@@ -53,7 +53,8 @@ func write(w io.Writer, s Source, throttle func(io.Writer) io.Writer) (snapshot.
 		return snapshot.Envelope{}, fleet.NewError(fleet.ErrUnavailable, "cluster", "member %s has no state yet", s.Member)
 	}
 	e := snapshot.Envelope{
-		Cluster: c.ID, Incarnation: c.Incarnation, Index: s.View.Index(), Term: s.Term, Time: s.Now.UTC(), Member: s.Member, Software: buildinfo.Version,
+		Cluster: c.ID, Incarnation: c.Incarnation, Index: s.View.Index(), Term: s.Term, Time: s.Now.UTC(),
+		Member: s.Member, Software: buildinfo.Version,
 	}
 	seal := func(digest string) (fleet.Sealed, error) {
 		return s.Keys.Sealer.Seal([]byte(digest), keyring.SnapshotAAD(c.ID))
@@ -77,8 +78,10 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	}
 	digest, err := sealer.Open(e.Seal, keyring.SnapshotAAD(e.Cluster))
 	if err != nil || string(digest) != e.SHA256 {
-		return Loaded{}, fleet.NewError(fleet.ErrDenied, "kek_file", "cannot authenticate the snapshot of cluster %s, written with key %.64q at %s (wrong key-encryption "+
-			"key or forged envelope): use the matching kek_file from another member or from escrow", e.Cluster, e.Seal.Key, e.Time.Format(time.RFC3339))
+		return Loaded{}, fleet.NewError(fleet.ErrDenied, "kek_file",
+			"cannot authenticate the snapshot of cluster %s, written with key %.64q at %s (wrong key-encryption "+
+				"key or forged envelope): use the matching kek_file from another member or from escrow", e.Cluster,
+			e.Seal.Key, e.Time.Format(time.RFC3339))
 	}
 	l := Loaded{Envelope: e}
 	if l.State, err = state.Load(content); err != nil {
@@ -91,8 +94,9 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	}
 	c, ok := v.Cluster()
 	if hash != e.StateHash || !ok || c.ID != e.Cluster || v.Index() != e.Index || c.Incarnation != e.Incarnation {
-		return Loaded{}, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's state does not match its envelope (hash %.12s, expected %.12s): use another snapshot "+
-			"or the version that wrote it, %.40q", hash, e.StateHash, e.Software)
+		return Loaded{}, fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"the snapshot's state does not match its envelope (hash %.12s, expected %.12s): use another snapshot "+
+				"or the version that wrote it, %.40q", hash, e.StateHash, e.Software)
 	}
 	if err := requireKeys(sealer, e.Cluster, v.NotEncryptedWith(c.KEK()).Keys()); err != nil {
 		return Loaded{}, err
@@ -110,8 +114,9 @@ func requireKeys(sealer keyring.Sealer, cluster fleet.ClusterID, names []string)
 	}
 	for _, name := range names {
 		if !slices.Contains(named.Names(), name) {
-			return fleet.NewError(fleet.ErrDenied, "kek_file", "the snapshot of cluster %s was taken during a rotation and still needs key %.64q, which is not in "+
-				"kek_file: use the matching kek_file from escrow", cluster, name)
+			return fleet.NewError(fleet.ErrDenied, "kek_file",
+				"the snapshot of cluster %s was taken during a rotation and still needs key %.64q, which is not in "+
+					"kek_file: use the matching kek_file from escrow", cluster, name)
 		}
 	}
 	return nil

@@ -66,14 +66,16 @@ func TestLoad(t *testing.T) {
 	}
 	hash, err := l.State.Read().Hash()
 	want, wantErr := s.View.Hash()
-	if err != nil || wantErr != nil || hash != want || hash != e.StateHash || l.Keys == nil || l.Envelope.Index != 77 || l.Envelope.Term != 3 {
+	if err != nil || wantErr != nil || hash != want || hash != e.StateHash || l.Keys == nil || l.Envelope.Index != 77 ||
+		l.Envelope.Term != 3 {
 		t.Errorf("%+v %s %s %v", l.Envelope, hash, want, err)
 	}
 	other, err := keyring.NewKEK()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := backup.Load(bytes.NewReader(file.Bytes()), other); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "escrow") {
+	if _, err := backup.Load(bytes.NewReader(file.Bytes()), other); !errors.Is(err, fleet.ErrDenied) ||
+		!strings.Contains(err.Error(), "escrow") {
 		t.Errorf("with another KEK: %v", err)
 	}
 	// A forged envelope has a valid checksum but fails authentication.
@@ -84,7 +86,8 @@ func TestLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	forged = bytes.Replace(forged, []byte(env.SHA256), []byte(env.Digest()), 1)
-	if _, err := backup.Load(bytes.NewReader(forged), kek); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "forged") {
+	if _, err := backup.Load(bytes.NewReader(forged), kek); !errors.Is(err, fleet.ErrDenied) ||
+		!strings.Contains(err.Error(), "forged") {
 		t.Errorf("forged: %v", err)
 	}
 	if _, err := backup.Load(bytes.NewReader(file.Bytes()[:file.Len()-5]), kek); !errors.Is(err, fleet.ErrCorrupt) {
@@ -109,7 +112,9 @@ func serve(t *testing.T) s3Server {
 	}
 	srv := httptest.NewTLSServer(gofakes3.New(mem, gofakes3.WithV4Auth(map[string]string{"key-id": "the-secret"})).Server())
 	t.Cleanup(srv.Close)
-	s := s3Server{srv.Listener.Addr().String(), filepath.Join(t.TempDir(), "ca.crt"), filepath.Join(t.TempDir(), "credentials")}
+	s := s3Server{
+		srv.Listener.Addr().String(), filepath.Join(t.TempDir(), "ca.crt"), filepath.Join(t.TempDir(), "credentials"),
+	}
 	write(t, s.ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})))
 	s.setSecret(t, "the-secret")
 	return s
@@ -129,7 +134,9 @@ func (s s3Server) setSecret(t *testing.T, setSecret string) {
 
 func (s s3Server) open(t *testing.T) backup.Target {
 	t.Helper()
-	target, err := backup.Location{Destination: "https://" + s.host + "/backups/edge/prod/", Region: "us-east-1", CredentialsFile: s.creds, CAFile: s.ca}.Open()
+	target, err := backup.Location{
+		Destination: "https://" + s.host + "/backups/edge/prod/", Region: "us-east-1", CredentialsFile: s.creds, CAFile: s.ca,
+	}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,7 +197,8 @@ func TestBucket_AuthenticationErrors(t *testing.T) {
 	target := s.open(t)
 	s.setSecret(t, "wrong-secret")
 	err := target.Put(t.Context(), "a", strings.NewReader("x"), 1)
-	if !errors.Is(err, fleet.ErrUnavailable) || strings.Contains(err.Error(), "wrong-secret") || !strings.Contains(err.Error(), "backups") {
+	if !errors.Is(err, fleet.ErrUnavailable) || strings.Contains(err.Error(), "wrong-secret") ||
+		!strings.Contains(err.Error(), "backups") {
 		t.Errorf("%v", err)
 	}
 	if _, err := target.List(t.Context()); !errors.Is(err, fleet.ErrUnavailable) {
@@ -205,7 +213,8 @@ func TestBucket_AuthenticationErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := target.List(t.Context()); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "certificate") {
+	if _, err := target.List(t.Context()); !errors.Is(err, fleet.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "certificate") {
 		t.Errorf("List() with an untrusted CA = %v, want a certificate error", err)
 	}
 }
@@ -217,7 +226,9 @@ func TestLocation_Validate(t *testing.T) {
 	malformed := filepath.Join(dir, "odd")
 	write(t, malformed, "key-id top-secret more")
 	for _, good := range []backup.Location{
-		{Destination: "file:///var/backups"}, {Destination: "s3://bucket/a/b", Region: "eu-central-1", CredentialsFile: creds}, {Destination: "https://s3.example.net:9000/bucket", CredentialsFile: creds},
+		{Destination: "file:///var/backups"},
+		{Destination: "s3://bucket/a/b", Region: "eu-central-1", CredentialsFile: creds},
+		{Destination: "https://s3.example.net:9000/bucket", CredentialsFile: creds},
 	} {
 		if _, err := good.Open(); err != nil || good.Validate() != nil {
 			t.Errorf("%s: %v", good.Destination, err)
@@ -240,10 +251,14 @@ func TestLocation_Validate(t *testing.T) {
 		}
 	}
 	var e *fleet.Error
-	if _, err := (backup.Location{Destination: "https://s3.example.net/b", CredentialsFile: creds, CAFile: malformed}).Open(); !errors.As(err, &e) || e.Field != "backup.ca_file" {
+	if _, err := (backup.Location{
+		Destination: "https://s3.example.net/b", CredentialsFile: creds, CAFile: malformed,
+	}).Open(); !errors.As(err, &e) || e.Field != "backup.ca_file" {
 		t.Error(err)
 	}
-	if _, err := (backup.Location{Destination: "https://s3.example.net/b", CredentialsFile: malformed}).Retrieve(); !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "top-secret") {
+	if _, err := (backup.Location{
+		Destination: "https://s3.example.net/b", CredentialsFile: malformed,
+	}).Retrieve(); !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "top-secret") {
 		t.Errorf("%v", err)
 	}
 }
@@ -270,7 +285,8 @@ func TestLoop_ScheduleAndRetention(t *testing.T) {
 		var index atomic.Uint64
 		newLoop := func() *backup.Loop {
 			return backup.NewLoop(backup.LoopOptions{
-				Target: target, Destination: "file://" + dir, Member: "m1", Cluster: "c1", Interval: time.Hour, Retain: 3, Scratch: scratch, Telemetry: tel, Now: time.Now,
+				Target: target, Destination: "file://" + dir, Member: "m1", Cluster: "c1", Interval: time.Hour,
+				Retain: 3, Scratch: scratch, Telemetry: tel, Now: time.Now,
 				Take: numbered(&index),
 			})
 		}
@@ -286,7 +302,8 @@ func TestLoop_ScheduleAndRetention(t *testing.T) {
 				}
 			}
 		}
-		if err := target.Put(t.Context(), "edgefleet-c2-20261105T120000Z-000000000001.snapshot", strings.NewReader("x"), 1); err != nil {
+		if err := target.Put(t.Context(), "edgefleet-c2-20261105T120000Z-000000000001.snapshot", strings.NewReader("x"),
+			1); err != nil {
 			t.Fatal(err)
 		}
 		l, stop := lead()
@@ -314,7 +331,8 @@ func TestLoop_ScheduleAndRetention(t *testing.T) {
 			t.Errorf("%+v, %v", e, err)
 		}
 		_ = r.Close()
-		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.StaleReason() != "" || !cmp.Equal(st.Retained, retained) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
+		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.StaleReason() != "" ||
+			!cmp.Equal(st.Retained, retained) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
 			t.Errorf("%+v, %+v", c, st)
 		}
 		target.down.Store(true)
@@ -323,7 +341,8 @@ func TestLoop_ScheduleAndRetention(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 		time.Sleep(3 * time.Hour)
-		if c, st := l.Check(), l.Status(); c.State != fleet.CheckFail || !strings.Contains(c.Detail, "no route") || !strings.Contains(st.Error, "no route") || st.StaleReason() == "" || len(tel.Health.Ready()) != 0 {
+		if c, st := l.Check(), l.Status(); c.State != fleet.CheckFail || !strings.Contains(c.Detail, "no route") ||
+			!strings.Contains(st.Error, "no route") || st.StaleReason() == "" || len(tel.Health.Ready()) != 0 {
 			t.Errorf("%+v, %+v", c, st)
 		}
 		target.down.Store(false)
@@ -348,7 +367,10 @@ func TestLoop_IgnoresFutureBackup(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		target := backup.Directory(dir)
-		for _, name := range []string{"edgefleet-c1-20990101T000000Z-000000000009.snapshot", "edgefleet-c1-odd.snapshot", "notes.txt", "edgefleet-c1-20991301T000000Z-000000000009.snapshot"} {
+		for _, name := range []string{
+			"edgefleet-c1-20990101T000000Z-000000000009.snapshot", "edgefleet-c1-odd.snapshot", "notes.txt",
+			"edgefleet-c1-20991301T000000Z-000000000009.snapshot",
+		} {
 			if err := target.Put(t.Context(), name, strings.NewReader("x"), 1); err != nil {
 				t.Fatal(err)
 			}

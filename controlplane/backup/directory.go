@@ -50,7 +50,8 @@ func (d directory) withContext(ctx context.Context, call func() error) error {
 }
 
 func (d directory) timeoutError(ctx context.Context) error {
-	return fleet.NewError(fleet.ErrTimeout, "backup.destination", "backup directory %s did not respond in time (%v): check that it is mounted", d.path, ctx.Err())
+	return fleet.NewError(fleet.ErrTimeout, "backup.destination",
+		"backup directory %s did not respond in time (%v): check that it is mounted", d.path, ctx.Err())
 }
 
 // Put implements Target.

@@ -244,7 +244,8 @@ func (l *Loop) Newest(ctx context.Context) (fleet.Backup, io.ReadCloser, error) 
 	}
 	b := newest(retained, l.o.Now())
 	if b == nil {
-		return fleet.Backup{}, nil, fleet.NewError(fleet.ErrNotFound, "backup", "there is no backup of cluster %s at %s yet: see 'fleetctl cluster backups'", l.o.Cluster, l.o.Destination)
+		return fleet.Backup{}, nil, fleet.NewError(fleet.ErrNotFound, "backup",
+			"there is no backup of cluster %s at %s yet: see 'fleetctl cluster backups'", l.o.Cluster, l.o.Destination)
 	}
 	r, err := l.o.Target.Get(ctx, b.Name)
 	return *b, r, err
@@ -255,7 +256,8 @@ func (l *Loop) Status() fleet.BackupStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := fleet.BackupStatus{
-		Member: l.o.Member, Destination: l.o.Destination, IntervalSeconds: int64(l.o.Interval.Seconds()), Retain: l.o.Retain, Last: l.last, Retained: append([]fleet.Backup{}, l.retained...),
+		Member: l.o.Member, Destination: l.o.Destination, IntervalSeconds: int64(l.o.Interval.Seconds()),
+		Retain: l.o.Retain, Last: l.last, Retained: append([]fleet.Backup{}, l.retained...),
 	}
 	if l.last != nil {
 		s.AgeSeconds = max(0, int64(l.o.Now().Sub(l.last.Time).Seconds()))
@@ -278,7 +280,8 @@ func (l *Loop) Check() fleet.Check {
 	case reason != "":
 		c.State, c.Detail = fleet.CheckFail, reason
 	case s.Error != "":
-		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the last backup is %s old; the latest attempt failed: %s", time.Duration(s.AgeSeconds)*time.Second, s.Error)
+		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the last backup is %s old; the latest attempt failed: %s",
+			time.Duration(s.AgeSeconds)*time.Second, s.Error)
 	case s.Last == nil:
 		c.Detail = "the first backup is in progress"
 	default:

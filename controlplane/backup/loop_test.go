@@ -34,7 +34,8 @@ func numbered(n *atomic.Uint64) func(context.Context, io.Writer) (snapshot.Envel
 func startLoop(t *testing.T, target backup.Target, retain int, scratch string, n *atomic.Uint64) (*backup.Loop, func()) {
 	t.Helper()
 	l := backup.NewLoop(backup.LoopOptions{
-		Target: target, Destination: "test destination", Member: "m1", Cluster: "c1", Interval: time.Hour, Retain: retain, Scratch: scratch, Telemetry: observability.Discard(), Now: time.Now, Take: numbered(n),
+		Target: target, Destination: "test destination", Member: "m1", Cluster: "c1", Interval: time.Hour,
+		Retain: retain, Scratch: scratch, Telemetry: observability.Discard(), Now: time.Now, Take: numbered(n),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -83,12 +84,14 @@ func TestLoop_CorruptUploadKeepsGoodBackup(t *testing.T) {
 		if i, err := verifyNewest(t, l); err != nil || i != 1 {
 			t.Errorf("newest backup = %d, %v, want the intact backup 1", i, err)
 		}
-		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "verify backup") || len(st.Retained) != 1 {
+		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "verify backup") ||
+			len(st.Retained) != 1 {
 			t.Errorf("%+v", st)
 		}
 		target.on.Store(false)
 		time.Sleep(2 * time.Minute)
-		if st, created := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != created || len(st.Retained) != 1 {
+		if st, created := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != created ||
+			len(st.Retained) != 1 {
 			t.Errorf("%+v after %d", st, created)
 		}
 		stop()
@@ -125,7 +128,8 @@ func TestLoop_PrunesFutureBackupsFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		target := backup.Directory(dir)
 		for i := range 3 { // written by a leader with a wrong clock
-			if err := target.Put(t.Context(), fmt.Sprintf("edgefleet-c1-20990101T0%d0000Z-%012d.snapshot", i, i), strings.NewReader("x"), 1); err != nil {
+			if err := target.Put(t.Context(), fmt.Sprintf("edgefleet-c1-20990101T0%d0000Z-%012d.snapshot", i, i),
+				strings.NewReader("x"), 1); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -182,7 +186,9 @@ func TestDirectory_HonorsContext(t *testing.T) {
 func TestBucket_RereadsCredentials(t *testing.T) {
 	s := serve(t)
 	creds := filepath.Join(t.TempDir(), "later")
-	target, err := backup.Location{Destination: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: creds, CAFile: s.ca}.Open()
+	target, err := backup.Location{
+		Destination: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: creds, CAFile: s.ca,
+	}.Open()
 	if err != nil {
 		t.Fatalf("Open() with a missing credentials file: %v", err)
 	}

@@ -55,21 +55,27 @@ func (l Location) url() (*url.URL, error) {
 	u, err := url.Parse(l.Destination)
 	switch {
 	case err != nil:
-		return nil, fleet.Invalid("backup.destination", "%.200q is not a URL such as file:///var/backups/edgefleet or s3://bucket/prefix", l.Destination)
+		return nil, fleet.Invalid("backup.destination",
+			"%.200q is not a URL such as file:///var/backups/edgefleet or s3://bucket/prefix", l.Destination)
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
-		return nil, fleet.Invalid("backup.destination", "backup.destination must not contain credentials, a query or a fragment: put keys in backup.credentials_file")
+		return nil, fleet.Invalid("backup.destination",
+			"backup.destination must not contain credentials, a query or a fragment: put keys in backup.credentials_file")
 	case u.Scheme == "file" && u.Host == "" && filepath.IsAbs(u.Path) && u.Path != "/":
 		return u, nil
 	case u.Scheme == "s3" && u.Host != "", u.Scheme == "https" && strings.Trim(u.Path, "/") != "":
 		if l.CredentialsFile == "" {
-			return nil, fleet.Invalid("backup.credentials_file", "backup.credentials_file is not set: it must contain the access key ID and the secret key for %s on separate lines", u.Host)
+			return nil, fleet.Invalid("backup.credentials_file",
+				"backup.credentials_file is not set: it must contain the access key ID and the secret key for %s "+
+					"on separate lines", u.Host)
 		}
 		if u.Scheme == "s3" && l.Region == "" {
-			return nil, fleet.Invalid("backup.region", "backup.region is not set: s3://%s requires the region of the bucket", u.Host)
+			return nil, fleet.Invalid("backup.region",
+				"backup.region is not set: s3://%s requires the region of the bucket", u.Host)
 		}
 		return u, nil
 	}
-	return nil, fleet.Invalid("backup.destination", "%.200q is neither file:///directory, s3://bucket/prefix nor https://service/bucket/prefix", l.Destination)
+	return nil, fleet.Invalid("backup.destination",
+		"%.200q is neither file:///directory, s3://bucket/prefix nor https://service/bucket/prefix", l.Destination)
 }
 
 // Open returns the Target for the location. It neither contacts the service nor reads the credentials, so a member can
@@ -91,7 +97,9 @@ func (l Location) Open() (Target, error) {
 		endpoint, bucket = "s3."+l.Region+".amazonaws.com", path.Join(u.Host, bucket)
 	}
 	name, prefix, _ := strings.Cut(bucket, "/")
-	c, err := minio.New(endpoint, &minio.Options{Creds: credentials.New(l), Secure: true, Region: l.Region, Transport: transport, MaxRetries: requestAttempts})
+	c, err := minio.New(endpoint, &minio.Options{
+		Creds: credentials.New(l), Secure: true, Region: l.Region, Transport: transport, MaxRetries: requestAttempts,
+	})
 	if err != nil {
 		return nil, fleet.Invalid("backup.destination", "%s: %v", l.Destination, err)
 	}
@@ -137,7 +145,8 @@ func (l Location) Retrieve() (credentials.Value, error) {
 	words := strings.Fields(string(b))
 	if len(words) != 2 {
 		// Do not include the file's content in the error.
-		return v, fleet.Invalid("backup.credentials_file", "%s must contain two lines: the access key ID and the secret key", l.CredentialsFile)
+		return v, fleet.Invalid("backup.credentials_file",
+			"%s must contain two lines: the access key ID and the secret key", l.CredentialsFile)
 	}
 	return credentials.Value{AccessKeyID: words[0], SecretAccessKey: words[1], SignerType: credentials.SignatureV4}, nil
 }

@@ -45,9 +45,11 @@ func deriveGroup(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[
 	for _, c := range v.Challenges() {
 		switch c.Type {
 		case fleet.ChallengeHTTP01:
-			challenges[c.Tenant] = append(challenges[c.Tenant], fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response})
+			challenges[c.Tenant] = append(challenges[c.Tenant],
+				fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response})
 		case fleet.ChallengeTLSALPN01:
-			challenges[c.Tenant] = append(challenges[c.Tenant], fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response, Type: c.Type})
+			challenges[c.Tenant] = append(challenges[c.Tenant],
+				fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response, Type: c.Type})
 		case fleet.ChallengeDNS01: // served by the members' DNS servers
 		}
 	}
@@ -92,7 +94,14 @@ func deriveGroup(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[
 }
 
 // treeKeys lists a group's trees, each canary variant after its stable tree. Certificates and IP lists have no canary.
-var treeKeys = []treeKey{{kind: fleet.ManifestCerts}, {kind: fleet.ManifestLists}, {kind: fleet.ManifestRuleset}, {kind: fleet.ManifestConfig}, {kind: fleet.ManifestRuleset, canary: true}, {kind: fleet.ManifestConfig, canary: true}}
+var treeKeys = []treeKey{
+	{kind: fleet.ManifestCerts},
+	{kind: fleet.ManifestLists},
+	{kind: fleet.ManifestRuleset},
+	{kind: fleet.ManifestConfig},
+	{kind: fleet.ManifestRuleset, canary: true},
+	{kind: fleet.ManifestConfig, canary: true},
+}
 
 // deriver derives the bundles of one tenant.
 type deriver struct {
@@ -141,7 +150,9 @@ func (t tenantCache) replace(kind fleet.ManifestKind, p *cachedLeaf, changed map
 
 // deriveStaged derives a leaf that is subject to canary rollouts. During a rollout, the stable leaf has the previous
 // content and the canary leaf has the candidate.
-func (d *deriver) deriveStaged(id fleet.TenantID, p *cachedLeaf, content func(fleet.TenantID, *fleet.TenantContent) (any, error)) {
+func (d *deriver) deriveStaged(
+	id fleet.TenantID, p *cachedLeaf, content func(fleet.TenantID, *fleet.TenantContent) (any, error),
+) {
 	r, ok := d.view.TenantRollout(id)
 	if !ok {
 		p.derive(func() (any, error) { return content(id, nil) })
@@ -187,7 +198,12 @@ func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) 
 			continue // nodes reject a host without origins, and no Consul instance is known yet
 		}
 		b.Format = max(b.Format, h.Spec.Format())
-		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, PlainHTTP: h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
+		b.Hosts = append(b.Hosts, fleet.HostConfig{
+			Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS,
+			Forwarding: h.Spec.Forwarding,
+			PlainHTTP:  h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed),
+			FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested,
+		})
 	}
 	return b, nil
 }
@@ -226,7 +242,8 @@ func (d *deriver) certs(t fleet.TenantID, before, next *cachedLeaf) (any, error)
 			key = reencryptedKey{c.Key.Ciphertext, sealed}
 		}
 		next.reencrypted[c.Host] = key
-		b.Certificates = append(b.Certificates, fleet.BundleCert{Host: c.Host, Generation: c.Generation, SPKI: c.SPKI, Chain: c.Chain, Key: key.key})
+		b.Certificates = append(b.Certificates,
+			fleet.BundleCert{Host: c.Host, Generation: c.Generation, SPKI: c.SPKI, Chain: c.Chain, Key: key.key})
 	}
 	var err error
 	b.Origins, err = d.originCerts(t)
@@ -263,7 +280,8 @@ func deriveLists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
 		for _, d := range f.Chunks {
 			chunk, ok := v.FeedChunk(t, f.Name, d)
 			if !ok {
-				return bundle.Leaf{}, fleet.NewError(fleet.ErrCorrupt, "feed", "chunk %s of feed %s is not in the state", d.Short(), f.Name)
+				return bundle.Leaf{}, fleet.NewError(fleet.ErrCorrupt, "feed",
+					"chunk %s of feed %s is not in the state", d.Short(), f.Name)
 			}
 			parts = append(parts, bundle.Leaf{Digest: d, Bytes: chunk.Data})
 		}
@@ -295,7 +313,10 @@ func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error
 		if err != nil {
 			return nil, fmt.Errorf("key of %s for %s: %w", c.Host, c.Origin, err)
 		}
-		out = append(out, fleet.BundleOriginCert{Host: c.Host, Origin: c.Origin, Servers: servers, Generation: c.Generation, SPKI: c.SPKI, Chain: c.Chain, Key: sealed})
+		out = append(out, fleet.BundleOriginCert{
+			Host: c.Host, Origin: c.Origin, Servers: servers, Generation: c.Generation, SPKI: c.SPKI,
+			Chain: c.Chain, Key: sealed,
+		})
 	}
 	return out, nil
 }

@@ -15,7 +15,9 @@ import (
 // A later claim neither takes an unproven host offline nor is served itself. The host is marked, so that nodes do not
 // forward HTTP-01 validations to its origin.
 func TestLibrary_MarksContestedHosts(t *testing.T) {
-	for _, rival := range []fleet.HostName{"api.example.com", "example.com", "*.example.com", "v1.api.example.com", "*.api.example.com"} {
+	for _, rival := range []fleet.HostName{
+		"api.example.com", "example.com", "*.example.com", "v1.api.example.com", "*.api.example.com",
+	} {
 		t.Run(string(rival), func(t *testing.T) {
 			f := newTestCluster(t)
 			m := f.members[0]
@@ -31,7 +33,8 @@ func TestLibrary_MarksContestedHosts(t *testing.T) {
 				if got := strings.Contains(string(config), `"`+string(name)+`"`); got != want {
 					t.Errorf("%s: %s is served for %s = %t, want %t", step, name, tenant, got, want)
 				}
-				if got := strings.Contains(string(config), `"contested":true`); got != (want && strings.HasPrefix(step, "contested")) {
+				if got := strings.Contains(string(config),
+					`"contested":true`); got != (want && strings.HasPrefix(step, "contested")) {
 					t.Errorf("%s: a host of %s is marked as contested = %t", step, tenant, got)
 				}
 			}
@@ -43,7 +46,10 @@ func TestLibrary_MarksContestedHosts(t *testing.T) {
 			check("withdrawn", "default", "acme", "api.example.com", true)
 			f.apply(host(rival, "beta", "l9"))
 			check("contested again", "default", "acme", "api.example.com", true)
-			f.apply(command.HostObserve{Name: "api.example.com", Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
+			f.apply(command.HostObserve{
+				Name: "api.example.com", Tenant: "acme",
+				Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}},
+			})
 			check("proven", "default", "acme", "api.example.com", true)
 			check("proven", "second", "beta", rival, false)
 		})
@@ -71,7 +77,8 @@ func TestLibrary_OriginCertificates(t *testing.T) {
 	config := f.members[0].Root("default", "config")
 
 	bundle := leaf[fleet.CertsBundle](t, f.members[0], "default", "certs", "acme")
-	if len(bundle.Origins) != 1 || bundle.Origins[0].Host != "www.example.com" || bundle.Origins[0].Chain != "chain" || bundle.Origins[0].Servers != nil {
+	if len(bundle.Origins) != 1 || bundle.Origins[0].Host != "www.example.com" || bundle.Origins[0].Chain != "chain" ||
+		bundle.Origins[0].Servers != nil {
 		t.Fatalf("%+v", bundle.Origins)
 	}
 	if diff := cmp.Diff(bundle, leaf[fleet.CertsBundle](t, f.members[1], "default", "certs", "acme")); diff != "" {
@@ -82,14 +89,18 @@ func TestLibrary_OriginCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := bundle.Origins[0]
-	if plain, err := group.Open(b.Key, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: "acme", Host: b.Host, Origin: b.Origin, SPKI: b.SPKI, Generation: b.Generation})); err != nil || string(plain) != customerKey {
+	if plain, err := group.Open(b.Key, keyring.OriginKeyAAD(fleet.OriginCert{
+		Tenant: "acme", Host: b.Host, Origin: b.Origin, SPKI: b.SPKI, Generation: b.Generation,
+	})); err != nil || string(plain) != customerKey {
 		t.Errorf("%q %v", plain, err)
 	}
 
 	// The certificate is bundled once instances are known, and only for those that use TLS.
-	f.apply(command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: "web.example.com", Tenant: "acme", Services: []fleet.ResolvedOrigin{{
-		URL: web, Instances: []fleet.Origin{{URL: "https://203.0.113.7:8443"}, {URL: "http://203.0.113.8"}},
-	}}}}})
+	f.apply(command.OriginsResolve{Hosts: []fleet.HostOrigins{{
+		Host: "web.example.com", Tenant: "acme", Services: []fleet.ResolvedOrigin{{
+			URL: web, Instances: []fleet.Origin{{URL: "https://203.0.113.7:8443"}, {URL: "http://203.0.113.8"}},
+		}},
+	}}})
 	f.refresh()
 	if f.members[0].Root("default", "config") == config {
 		t.Error("the configuration did not get the instances")

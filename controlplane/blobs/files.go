@@ -82,7 +82,8 @@ func (s *Files) Put(d fleet.Digest, write func(io.Writer) error) error {
 			return err
 		}
 		if got := fleet.Digest("sha256:" + hex.EncodeToString(sum.Sum(nil))); got != d {
-			return fleet.Invalid("digest", "the received file has digest %s, expected %s: upload it again", got.Short(), d.Short())
+			return fleet.Invalid("digest", "the received file has digest %s, expected %s: upload it again",
+				got.Short(), d.Short())
 		}
 		return nil
 	})
@@ -124,8 +125,9 @@ func (s *Files) reserve() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if used+(s.inFlight+1)*fleet.MaxBinaryBytes > limit {
-		return fleet.NewError(fleet.ErrTooLarge, "releases", "release files use %d MiB of the %d MiB limit on this member: withdraw releases that are no "+
-			"longer in use, and their files are deleted within %s", used>>20, limit>>20, unlistedRetention)
+		return fleet.NewError(fleet.ErrTooLarge, "releases",
+			"release files use %d MiB of the %d MiB limit on this member: withdraw releases that are no "+
+				"longer in use, and their files are deleted within %s", used>>20, limit>>20, unlistedRetention)
 	}
 	s.inFlight++
 	return nil
@@ -201,7 +203,8 @@ func (s *Files) Rules(d fleet.Digest) ([]byte, error) {
 		return nil, errFileMissing(d)
 	}
 	if info.Size() > managed.MaxBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d", info.Size(), managed.MaxBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d",
+			info.Size(), managed.MaxBytes)
 	}
 	b, err := os.ReadFile(s.path(d))
 	if err != nil || fleet.DigestOf(b) != d {

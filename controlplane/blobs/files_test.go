@@ -24,7 +24,10 @@ func TestFiles_FetchesAndServesManagedRules(t *testing.T) {
 	content := []byte("rules")
 	d := fleet.DigestOf(content)
 	rules := fleet.RulesRelease{Version: "1.0.0", Content: fleet.Content{Digest: d, Size: int64(len(content))}}
-	published := release.Published{ID: release.PublishedID, Repository: release.Repository{Targets: []byte("{}")}, Rules: []fleet.PublishedRules{{RulesRelease: rules}}}
+	published := release.Published{
+		ID: release.PublishedID, Repository: release.Repository{Targets: []byte("{}")},
+		Rules: []fleet.PublishedRules{{RulesRelease: rules}},
+	}
 	published.Metadata = fleet.DigestOf(published.Repository.OfflineMetadata())
 	fetched := make(chan fleet.Digest, 8)
 	two := &blobs.Files{Dir: t.TempDir(), State: f.members[1].state, Logger: slog.New(slog.DiscardHandler), Now: time.Now, Fetch: func(_ context.Context, d fleet.Digest, w io.Writer) error {
@@ -104,7 +107,8 @@ func TestFiles_Put(t *testing.T) {
 	if err := p.Put(d, text("two")); !errors.Is(err, fleet.ErrInvalid) || p.Has(d) {
 		t.Errorf("Put() with a wrong digest = %v, want ErrInvalid", err)
 	}
-	if err := p.Put(d, func(w io.Writer) error { _ = text("on")(w); return io.ErrUnexpectedEOF }); !errors.Is(err, io.ErrUnexpectedEOF) {
+	if err := p.Put(d, func(w io.Writer) error { _ = text("on")(w); return io.ErrUnexpectedEOF }); !errors.Is(err,
+		io.ErrUnexpectedEOF) {
 		t.Errorf("interrupted Put() = %v, want ErrUnexpectedEOF", err)
 	}
 	if files, _ := os.ReadDir(p.Dir); len(files) != 0 {
@@ -116,7 +120,8 @@ func TestFiles_Put(t *testing.T) {
 	if err := p.Put(fleet.DigestOf([]byte("three")), text("three")); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Put(fleet.DigestOf([]byte("four")), text("four")); !errors.Is(err, fleet.ErrTooLarge) || !strings.Contains(err.Error(), "withdraw releases") {
+	if err := p.Put(fleet.DigestOf([]byte("four")), text("four")); !errors.Is(err, fleet.ErrTooLarge) ||
+		!strings.Contains(err.Error(), "withdraw releases") {
 		t.Errorf("Put() over the limit = %v, want ErrTooLarge", err)
 	}
 	reopened := &blobs.Files{Dir: p.Dir, Now: time.Now}

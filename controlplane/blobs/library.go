@@ -19,7 +19,11 @@ import (
 )
 
 // inputs are the tables that bundles are derived from.
-var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.NodeReleases, state.NodeRollouts}
+var inputs = []state.Table{
+	state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins,
+	state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds,
+	state.NodeReleases, state.NodeRollouts,
+}
 
 // Library serves signed manifests, group keys and blobs to nodes.
 type Library struct {
@@ -279,7 +283,8 @@ func (l *Library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 }
 
 func (l *Library) signManifest(h fleet.GroupManifest) (fleet.SignedManifest, error) {
-	return l.signed.get(slot{h.Group, treeKey{kind: h.Kind}}, manifest.Manifest{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignManifest(h) })
+	return l.signed.get(slot{h.Group, treeKey{kind: h.Kind}}, manifest.Manifest{Version: h.Version, Root: h.Root},
+		func() (fleet.SignedManifest, error) { return l.keys.SignManifest(h) })
 }
 
 // ManifestSet returns the manifests, group key, endpoints and assignment that a node needs to converge.
@@ -300,12 +305,16 @@ func (l *Library) ManifestSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	if err != nil {
 		return fleet.ManifestSet{}, err
 	}
-	env, err := l.envelopes.get(n.ID, envelopeInput{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) { return key.SealTo(n.ID, n.Identity.HPKE) })
+	env, err := l.envelopes.get(n.ID, envelopeInput{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) {
+		return key.SealTo(n.ID, n.Identity.HPKE)
+	})
 	if err != nil {
 		return fleet.ManifestSet{}, fmt.Errorf("encrypt group key for node %s: %w", n.ID, err)
 	}
 	assignment, err := l.assignment(v, id)
-	return fleet.ManifestSet{Manifests: manifests, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment}, err
+	return fleet.ManifestSet{
+		Manifests: manifests, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment,
+	}, err
 }
 
 // SupervisorSet returns the assignment and endpoints for a node's supervisor. It does not depend on the node's
@@ -313,7 +322,9 @@ func (l *Library) ManifestSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 func (l *Library) SupervisorSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	v := l.store.Read()
 	assignment, err := l.assignment(v, id)
-	return fleet.ManifestSet{Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Members: Endpoints(v), Assignment: assignment}, err
+	return fleet.ManifestSet{
+		Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Members: Endpoints(v), Assignment: assignment,
+	}, err
 }
 
 // assignment returns a node's signed release assignment, or nil if it has none in this incarnation.

@@ -76,23 +76,46 @@ func newTestCluster(t testing.TB) *testCluster {
 	hash := make([]byte, fleet.HashBytes)
 	create := command.Put{Create: true}
 	f.apply(
-		command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}},
+		command.ClusterInit{
+			Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"},
+			Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash},
+		},
 		command.GroupPut{Put: create, Name: "second", Spec: fleet.GroupSpec{Form: fleet.Hybrid}},
-		command.TenantPut{Put: create, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}},
+		command.TenantPut{
+			Put: create, ID: "acme", Spec: fleet.TenantSpec{
+				Form: fleet.SecurityEdge, Group: "default",
+				AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+			},
+		},
 		command.TenantPut{Put: create, ID: "beta", Spec: fleet.TenantSpec{Form: fleet.Hybrid, Group: "second"}},
-		command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: "j", Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: noon.Add(time.Minute)}, Hash: hash}},
-		command.NodeEnroll{Token: "j", ID: "n1", Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}}, Identity: fleet.NodeIdentity{HPKE: public}},
+		command.JoinTokenPut{
+			Token: fleet.JoinTokenRecord{
+				JoinToken: fleet.JoinToken{
+					ID: "j", Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: noon.Add(time.Minute),
+				}, Hash: hash,
+			},
+		},
+		command.NodeEnroll{
+			Token: "j", ID: "n1", Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}},
+			Identity: fleet.NodeIdentity{HPKE: public},
+		},
 		host("www.example.com", "acme", "l1"), host("api.example.com", "acme", "l2"), host("www.beta.example", "beta", "l3"),
 		command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}},
 		command.ListsChange{Tenant: "beta", Put: []command.ListPut{{Target: "192.0.2.2", List: fleet.ListDeny}}},
-		command.RulePut{Put: create, ID: "r1", Tenant: "acme", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "<x>", AttackType: fleet.AttackCustom}},
+		command.RulePut{
+			Put: create, ID: "r1", Tenant: "acme",
+			Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "<x>", AttackType: fleet.AttackCustom},
+		},
 	)
 	f.issue("www.example.com", "acme", 1)
 	return f
 }
 
 func host(n fleet.HostName, t fleet.TenantID, label string) command.HostPut {
-	return command.HostPut{Put: command.Put{Create: true}, Name: n, Tenant: t, Label: label, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
+	return command.HostPut{
+		Put: command.Put{Create: true}, Name: n, Tenant: t, Label: label,
+		Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+	}
 }
 
 // issue stores a certificate and its key, as a completed order would.
@@ -107,8 +130,13 @@ func (f *testCluster) issue(h fleet.HostName, t fleet.TenantID, generation uint6
 
 func (f *testCluster) issueSealed(h fleet.HostName, t fleet.TenantID, generation uint64, sealed fleet.Sealed) {
 	f.t.Helper()
-	o := fleet.OrderRecord{Order: fleet.Order{ID: "o", Host: h, Tenant: t, Generation: generation, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki"}
-	c := fleet.CertificateRecord{Certificate: fleet.Certificate{Host: h, Tenant: t, Generation: generation, SPKI: "spki", Chain: "chain"}}
+	o := fleet.OrderRecord{
+		Order: fleet.Order{ID: "o", Host: h, Tenant: t, Generation: generation, State: fleet.OrderQueued},
+		Key:   sealed, SPKI: "spki",
+	}
+	c := fleet.CertificateRecord{
+		Certificate: fleet.Certificate{Host: h, Tenant: t, Generation: generation, SPKI: "spki", Chain: "chain"},
+	}
 	f.apply(command.OrderPut{Put: command.Put{Create: true}, Order: o}, command.CertificateCommit{Order: "o", Certificate: c})
 }
 
@@ -145,7 +173,9 @@ func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.ManifestKin
 
 func TestLibrary_Deterministic(t *testing.T) {
 	f := newTestCluster(t)
-	f.apply(command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"}})
+	f.apply(command.ChallengePut{
+		Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"},
+	})
 	f.refresh()
 	one, other := f.members[0], f.members[1]
 	seen := map[fleet.Digest]bool{}
@@ -165,7 +195,8 @@ func TestLibrary_Deterministic(t *testing.T) {
 			}
 		}
 	}
-	ca, cb := leaf[fleet.CertsBundle](t, one, "default", "certs", "acme"), leaf[fleet.CertsBundle](t, other, "default", "certs", "acme")
+	ca, cb := leaf[fleet.CertsBundle](t, one, "default", "certs", "acme"), leaf[fleet.CertsBundle](t, other, "default",
+		"certs", "acme")
 	if diff := cmp.Diff(ca, cb); diff != "" {
 		t.Errorf("encrypted keys differ: %s", diff)
 	}
@@ -179,24 +210,34 @@ func TestLibrary_Deterministic(t *testing.T) {
 func TestLibrary_BundleContents(t *testing.T) {
 	f := newTestCluster(t)
 	f.apply(
-		command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"}},
-		command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "www.example.com", Token: "dns", Response: "r"}},
-		command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "www.beta.example", Token: "b", Response: "r"}},
+		command.ChallengePut{
+			Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"},
+		},
+		command.ChallengePut{
+			Challenge: fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "www.example.com", Token: "dns", Response: "r"},
+		},
+		command.ChallengePut{
+			Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "www.beta.example", Token: "b", Response: "r"},
+		},
 	)
 	f.refresh()
 	m := f.members[0]
 	origins := []fleet.Origin{{URL: "https://203.0.113.1"}}
 	want := fleet.ConfigBundle{Tenant: "acme", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, Hosts: []fleet.HostConfig{
-		{Name: "api.example.com", Mode: fleet.ModeBlock, Origins: origins}, {Name: "www.example.com", Mode: fleet.ModeBlock, Origins: origins},
+		{Name: "api.example.com", Mode: fleet.ModeBlock, Origins: origins},
+		{Name: "www.example.com", Mode: fleet.ModeBlock, Origins: origins},
 	}}
-	if diff := cmp.Diff(want, leaf[fleet.ConfigBundle](t, m, "default", "config", "acme"), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })); diff != "" {
+	if diff := cmp.Diff(want, leaf[fleet.ConfigBundle](t, m, "default", "config", "acme"),
+		cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })); diff != "" {
 		t.Error(diff)
 	}
-	if r := leaf[fleet.RulesetBundle](t, m, "default", "ruleset", "acme"); len(r.Rules) != 1 || r.Rules[0].Spec.Pattern != "<x>" {
+	if r := leaf[fleet.RulesetBundle](t, m, "default", "ruleset", "acme"); len(r.Rules) != 1 ||
+		r.Rules[0].Spec.Pattern != "<x>" {
 		t.Errorf("%+v", r)
 	}
 	certs := leaf[fleet.CertsBundle](t, m, "default", "certs", "acme")
-	if diff := cmp.Diff([]fleet.BundleChallenge{{Host: "api.example.com", Token: "t", Response: "r"}}, certs.Challenges); diff != "" {
+	if diff := cmp.Diff([]fleet.BundleChallenge{{Host: "api.example.com", Token: "t", Response: "r"}},
+		certs.Challenges); diff != "" {
 		t.Errorf("bundle must exclude DNS-01 and other tenants' challenges: %s", diff)
 	}
 	if len(certs.Certificates) != 1 || certs.Certificates[0].Chain != "chain" {
@@ -217,7 +258,14 @@ func TestManifestSet_DecryptsBundleKeys(t *testing.T) {
 	f := newTestCluster(t)
 	f.refresh()
 	m := f.members[0]
-	f.apply(command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: "certs", Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: m.Root("default", "certs")}}})
+	f.apply(command.ManifestsAdvance{
+		Manifests: []command.ManifestAdvance{
+			{
+				Group: "default", Kind: "certs", Version: fleet.Version{Incarnation: 1, Generation: 1},
+				Root: m.Root("default", "certs"),
+			},
+		},
+	})
 	set, err := f.members[1].ManifestSet("n1") // any member can serve the node
 	if err != nil {
 		t.Fatal(err)
@@ -249,7 +297,8 @@ func TestManifestSet_RejectsRevokedAndUnknownNodes(t *testing.T) {
 	f.refresh()
 	f.apply(command.NodeRevoke{ID: "n1"})
 	for _, id := range []fleet.NodeID{"n1", "n9", ""} {
-		if set, err := f.members[0].ManifestSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil || set.Manifests != nil {
+		if set, err := f.members[0].ManifestSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil ||
+			set.Manifests != nil {
 			t.Errorf("%q: %+v, %v", id, set, err)
 		}
 	}
@@ -314,7 +363,8 @@ func TestRefresh_CorruptKeyOnlyBlocksCertificates(t *testing.T) {
 	f.apply(host("new.example.com", "acme", "l9"))
 	config := m.Root("default", "config")
 	err = m.Refresh(m.state.Read())
-	if err == nil || !strings.Contains(err.Error(), "tenant acme") || !strings.Contains(err.Error(), "api.example.com") || m.Err() == nil {
+	if err == nil || !strings.Contains(err.Error(), "tenant acme") ||
+		!strings.Contains(err.Error(), "api.example.com") || m.Err() == nil {
 		t.Errorf("got %v, %v", err, m.Err())
 	}
 	if m.Root("default", "certs") != certs || m.Root("default", "config") == config || m.Root("second", "certs") == "" {
@@ -421,13 +471,17 @@ func TestLibrary_ExpandsConsulServices(t *testing.T) {
 		for _, u := range urls {
 			r.Instances = append(r.Instances, fleet.Origin{URL: u})
 		}
-		return command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: name, Tenant: "acme", Services: []fleet.ResolvedOrigin{r}}}}
+		return command.OriginsResolve{
+			Hosts: []fleet.HostOrigins{{Host: name, Tenant: "acme", Services: []fleet.ResolvedOrigin{r}}},
+		}
 	}
 	f.apply(put)
 	if got := origins(); got != nil {
 		t.Errorf("host without known instances is in the bundle with origins %v", got)
 	}
-	for _, want := range [][]string{{"http://203.0.113.7:80"}, {"http://203.0.113.7:80", "http://203.0.113.8:80"}, {"http://203.0.113.8:80"}} {
+	for _, want := range [][]string{
+		{"http://203.0.113.7:80"}, {"http://203.0.113.7:80", "http://203.0.113.8:80"}, {"http://203.0.113.8:80"},
+	} {
 		f.apply(resolve(want...))
 		if diff := cmp.Diff(want, origins()); diff != "" {
 			t.Error(diff)
@@ -456,17 +510,30 @@ func TestCache_MatchesUncachedDerivation(t *testing.T) {
 			}
 		}
 	}
-	rule := command.RulePut{Put: command.Put{Create: true}, ID: "r2", Tenant: "beta", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "y", AttackType: fleet.AttackCustom}}
+	rule := command.RulePut{
+		Put: command.Put{Create: true}, ID: "r2", Tenant: "beta",
+		Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "y", AttackType: fleet.AttackCustom},
+	}
 	add(rule)
-	add(command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}}})
+	add(command.TenantPut{
+		ID: "acme", Spec: fleet.TenantSpec{
+			Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")},
+		},
+	})
 	add(command.HostDelete{Name: "www.beta.example", Tenant: "beta"})
 	add(command.TenantPut{ID: "beta", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
-	add(command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Tenant: "acme", Token: "t", Response: "r"}})
+	add(command.ChallengePut{
+		Challenge: fleet.Challenge{
+			Type: fleet.ChallengeHTTP01, Host: "api.example.com", Tenant: "acme", Token: "t", Response: "r",
+		},
+	})
 	add(command.ChallengeDelete{Host: "api.example.com", Via: fleet.ChallengeHTTP01, Token: "t"})
 	f.issue("api.example.com", "acme", 1)
 	add(command.HostDelete{Name: "www.example.com", Tenant: "acme"})
 	add(command.RuleDelete{ID: "r2", Tenant: "beta"})
-	add(command.TenantPut{Put: command.Put{Create: true}, ID: "newest", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
+	add(command.TenantPut{
+		Put: command.Put{Create: true}, ID: "newest", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"},
+	})
 	add(command.TenantDelete{ID: "newest"})
 }
 
@@ -491,7 +558,8 @@ func TestLibrary_TenantFieldsAffectingBundle(t *testing.T) {
 	allowed := renamed
 	allowed.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
 	put(allowed)
-	if diff := cmp.Diff(allowed.AllowedOrigins, leaf[fleet.ConfigBundle](t, m, "default", fleet.ManifestConfig, "acme").AllowedOrigins, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
+	if diff := cmp.Diff(allowed.AllowedOrigins, leaf[fleet.ConfigBundle](t, m, "default", fleet.ManifestConfig,
+		"acme").AllowedOrigins, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
 		t.Errorf("allowed origins (-want +got):\n%s", diff)
 	}
 	put(tenant.Spec)
@@ -519,7 +587,10 @@ func TestLibrary_PlainHostRequiresProof(t *testing.T) {
 	if plain() {
 		t.Error("unproven host is served over plain HTTP")
 	}
-	f.apply(command.HostObserve{Name: plainHost.Name, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
+	f.apply(command.HostObserve{
+		Name: plainHost.Name, Tenant: "acme",
+		Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}},
+	})
 	if !plain() {
 		t.Error("proven host without a certificate is not served over plain HTTP")
 	}

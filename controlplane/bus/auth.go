@@ -47,7 +47,9 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 		a.bus.log.Warn("rejected node connection", "node", id.Node, "err", err)
 		return false
 	}
-	c.RegisterUser(&server.User{Username: nodeUser(id.Node, group), Account: acc, Permissions: nodePermissions(id.Node, group)})
+	c.RegisterUser(&server.User{
+		Username: nodeUser(id.Node, group), Account: acc, Permissions: nodePermissions(id.Node, group),
+	})
 	return true
 }
 
@@ -85,8 +87,14 @@ func (b *Bus) Recheck() error {
 // nodePermissions restricts a node to its session subjects and its group's manifest subject.
 func nodePermissions(n fleet.NodeID, g fleet.GroupName) *server.Permissions {
 	return &server.Permissions{
-		Publish:   &server.SubjectPermission{Allow: []string{n.ReportSubject(), n.PollSubject(), n.EventSubject(), n.UsageSubject(), n.CountSubject(), "blob.*"}},
-		Subscribe: &server.SubjectPermission{Allow: []string{n.ManifestSubject(), g.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
+		Publish: &server.SubjectPermission{
+			Allow: []string{
+				n.ReportSubject(), n.PollSubject(), n.EventSubject(), n.UsageSubject(), n.CountSubject(), "blob.*",
+			},
+		},
+		Subscribe: &server.SubjectPermission{
+			Allow: []string{n.ManifestSubject(), g.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"},
+		},
 	}
 }
 

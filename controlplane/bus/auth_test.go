@@ -46,8 +46,10 @@ func TestAuth_DeniesOtherSubjects(t *testing.T) {
 	all := subscribe(t, b.Conn(), ">")
 	n := w.connect(b, "n1")
 	for _, subject := range []string{
-		"st.n2", "poll.n2", "ev.n2", "hd.node.n1", "hd.node.n2", "hd.group.default", "ack.n1", "ack.n2", "_INBOX_n1.abc", "_INBOX_n2.abc", "_INBOX.abc", "blob", "blob.a.b", "st", "anything",
-		"$JS.API.INFO", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.DELETE.EVENTS", "$JS.API.CONSUMER.CREATE.EVENTS", "$JS.ACK.x", "$JS.FC.x", "$SYS.REQ.SERVER.PING", "$SYS.REQ.USER.INFO", "$KV.x.y",
+		"st.n2", "poll.n2", "ev.n2", "hd.node.n1", "hd.node.n2", "hd.group.default", "ack.n1", "ack.n2",
+		"_INBOX_n1.abc", "_INBOX_n2.abc", "_INBOX.abc", "blob", "blob.a.b", "st", "anything",
+		"$JS.API.INFO", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.DELETE.EVENTS", "$JS.API.CONSUMER.CREATE.EVENTS",
+		"$JS.ACK.x", "$JS.FC.x", "$SYS.REQ.SERVER.PING", "$SYS.REQ.USER.INFO", "$KV.x.y",
 	} {
 		if err := n.Publish(subject, []byte("x")); err != nil {
 			t.Fatal(err)
@@ -56,7 +58,8 @@ func TestAuth_DeniesOtherSubjects(t *testing.T) {
 	}
 	wantNoMessages(t, b.Conn(), all)
 	for _, subject := range []string{
-		">", "*", "*.*", "hd.>", "hd.node.*", "hd.node.n2", "hd.group.second", "hd.group.*", "ack.*", "ack.n2", "st.n1", "st.*", "poll.*", "poll.n1", "ev.n1", "ev.>", "blob.*", "blob.00",
+		">", "*", "*.*", "hd.>", "hd.node.*", "hd.node.n2", "hd.group.second", "hd.group.*", "ack.*", "ack.n2", "st.n1",
+		"st.*", "poll.*", "poll.n1", "ev.n1", "ev.>", "blob.*", "blob.00",
 		"_INBOX.>", "_INBOX_n2.>", "_INBOX_n1", "$JS.>", "$SYS.>",
 	} {
 		if _, err := n.SubscribeSync(subject); err != nil {
@@ -258,7 +261,8 @@ func TestOpen_PortInUse(t *testing.T) {
 		other.Listen, other.RouteListen = tc.listen, tc.routes
 		b, err := bus.Open(other)
 		var e *fleet.Error
-		if b != nil || !errors.As(err, &e) || !errors.Is(err, fleet.ErrConflict) || e.Field != "nats_listen" || !strings.Contains(e.Message, fmt.Sprintf("address %s is in use", o.Listen)) {
+		if b != nil || !errors.As(err, &e) || !errors.Is(err, fleet.ErrConflict) || e.Field != "nats_listen" ||
+			!strings.Contains(e.Message, fmt.Sprintf("address %s is in use", o.Listen)) {
 			t.Errorf("Open() = %v, want ErrConflict for nats_listen", err)
 		}
 	}

@@ -81,7 +81,10 @@ func Open(o Options) (*Bus, error) {
 	if _, err := rand.Read(raw); err != nil {
 		return nil, fmt.Errorf("open bus: %w", err)
 	}
-	b := &Bus{o: o, log: o.Telemetry.Logger, secret: hex.EncodeToString(raw), bytes: o.Telemetry.Counter("edgefleet_bus_bytes_total")}
+	b := &Bus{
+		o: o, log: o.Telemetry.Logger, secret: hex.EncodeToString(raw),
+		bytes: o.Telemetry.Counter("edgefleet_bus_bytes_total"),
+	}
 	for _, addr := range []string{o.Listen, o.RouteListen} {
 		if err := checkPortFree(addr); err != nil {
 			return nil, err
@@ -90,7 +93,8 @@ func Open(o Options) (*Bus, error) {
 	if err := b.start(slices.Sorted(slices.Values(o.Routes))); err != nil {
 		return nil, err
 	}
-	conn, err := nats.Connect("", nats.InProcessServer(b), nats.UserInfo(memberUser, b.secret), nats.Name("member "+string(o.Member)),
+	conn, err := nats.Connect("", nats.InProcessServer(b), nats.UserInfo(memberUser, b.secret),
+		nats.Name("member "+string(o.Member)),
 		nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond), nats.ReconnectBufSize(-1),
 		nats.ErrorHandler(func(_ *nats.Conn, s *nats.Subscription, err error) {
 			b.log.Warn("bus error", "err", err, "subject", subject(s))
@@ -111,7 +115,8 @@ func Open(o Options) (*Bus, error) {
 func checkPortFree(addr string) error {
 	ln, err := net.Listen("tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fleet.NewError(fleet.ErrConflict, "nats_listen", "address %s is in use by another process: stop it or change nats_listen or nats_route_listen", addr)
+		return fleet.NewError(fleet.ErrConflict, "nats_listen",
+			"address %s is in use by another process: stop it or change nats_listen or nats_route_listen", addr)
 	}
 	if err != nil {
 		return fmt.Errorf("listen on %s: %w", addr, err)
@@ -182,7 +187,8 @@ func (b *Bus) start(routes []string) error {
 	go srv.Start()
 	if !srv.ReadyForConnections(startTimeout) {
 		srv.Shutdown()
-		return fmt.Errorf("%w: nats server did not accept connections on %s within %s", fleet.ErrTimeout, b.o.Listen, startTimeout)
+		return fmt.Errorf("%w: nats server did not accept connections on %s within %s", fleet.ErrTimeout,
+			b.o.Listen, startTimeout)
 	}
 	if err := enableJetStream(srv); err != nil {
 		srv.Shutdown()
@@ -213,7 +219,8 @@ func (b *Bus) serverOptions(routes []string) (*server.Options, error) {
 	}
 	o := &server.Options{
 		ServerName: string(b.o.Member), Host: host, Port: port,
-		TLS: true, TLSVerify: true, TLSTimeout: 5, TLSConfig: mtls.ServerTLS(b.o.Source, b.o.ClientCAs, mtls.AnyOf(b.o.Cluster)),
+		TLS: true, TLSVerify: true, TLSTimeout: 5,
+		TLSConfig: mtls.ServerTLS(b.o.Source, b.o.ClientCAs, mtls.AnyOf(b.o.Cluster)),
 		JetStream: true, StoreDir: filepath.Join(b.o.Dir, "single"), JetStreamMaxStore: 4 << 30, JetStreamMaxMemory: 64 << 20,
 		NoSigs: true, NoSystemAccount: false, SystemAccount: "$SYS",
 		Accounts:   []*server.Account{server.NewAccount(accountName), server.NewAccount("$SYS")},
@@ -244,7 +251,9 @@ func (b *Bus) configureCluster(o *server.Options, routes []string) error {
 	tc := mtls.ServerTLS(b.o.Source, b.o.MemberCA, allow)
 	client := mtls.ClientTLS(b.o.Source, b.o.MemberCA, mtls.MemberServerName(b.o.Cluster), allow)
 	tc.RootCAs, tc.ServerName, tc.GetClientCertificate = client.RootCAs, client.ServerName, client.GetClientCertificate
-	o.Cluster = server.ClusterOpts{Name: string(b.o.Cluster), Host: host, Port: port, TLSConfig: tc, TLSTimeout: 5, NoAdvertise: true, PoolSize: -1}
+	o.Cluster = server.ClusterOpts{
+		Name: string(b.o.Cluster), Host: host, Port: port, TLSConfig: tc, TLSTimeout: 5, NoAdvertise: true, PoolSize: -1,
+	}
 	for _, r := range routes {
 		u, err := url.Parse("nats://" + r)
 		if err != nil {
@@ -298,7 +307,8 @@ func (b *Bus) Publish(subject string, data []byte) error {
 	return nil
 }
 
-var inbound, outbound = metric.WithAttributes(attribute.String("direction", "in")), metric.WithAttributes(attribute.String("direction", "out"))
+var inbound, outbound = metric.WithAttributes(attribute.String("direction",
+	"in")), metric.WithAttributes(attribute.String("direction", "out"))
 
 func (b *Bus) countBytes(ctx context.Context, direction metric.AddOption, payload []byte) {
 	b.bytes.Add(ctx, int64(len(payload)), direction)

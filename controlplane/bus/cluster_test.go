@@ -72,7 +72,8 @@ func TestSetRoutes_FormsCluster(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		var err error
-		s, err = bs[1].JetStream().CreateStream(ctx, jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"ev.*"}, Replicas: 3})
+		s, err = bs[1].JetStream().CreateStream(ctx,
+			jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"ev.*"}, Replicas: 3})
 		return err
 	})
 	js, err := jetstream.New(n.Conn)
@@ -127,12 +128,15 @@ func TestSetRoutes_RejectsForeignMember(t *testing.T) {
 	b, o := w.open("m1")
 	foreign, so := other.open("m2") // same cluster ID, different CA
 	form(t, []*bus.Bus{b, foreign}, []bus.Options{o, so})
-	eventually(t, "both servers are running", func() error { return errors.Join(b.Connected(t.Context()), foreign.Connected(t.Context())) })
+	eventually(t, "both servers are running", func() error {
+		return errors.Join(b.Connected(t.Context()), foreign.Connected(t.Context()))
+	})
 	sub := subscribe(t, b.Conn(), "secret")
 	peer, fo := w.open("m3")
 	form(t, []*bus.Bus{peer, b}, []bus.Options{fo, o})
 	eventually(t, "a member's message arrives", func() error {
-		if err := errors.Join(foreign.Publish("secret", []byte("unknown")), peer.Publish("secret", []byte("friend"))); err != nil {
+		if err := errors.Join(foreign.Publish("secret", []byte("unknown")),
+			peer.Publish("secret", []byte("friend"))); err != nil {
 			return err
 		}
 		m, err := sub.NextMsg(200 * time.Millisecond)

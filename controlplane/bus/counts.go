@@ -70,7 +70,8 @@ func (c *counts) remove(node fleet.NodeID) {
 func (c *counts) handle(m *nats.Msg) {
 	node := fleet.NodeID(strings.TrimPrefix(m.Subject, "cnt."))
 	var reported []fleet.RateCount
-	if !hasSafeReply(m, node.InboxPrefix()+".") || len(m.Data) > maxMessage || fleet.DecodeStrict(m.Data, &reported) != nil || len(reported) > fleet.MaxRateCounts {
+	if !hasSafeReply(m, node.InboxPrefix()+".") || len(m.Data) > maxMessage ||
+		fleet.DecodeStrict(m.Data, &reported) != nil || len(reported) > fleet.MaxRateCounts {
 		return
 	}
 	if data, err := json.Marshal(c.exchange(node, reported, time.Now())); err == nil {

@@ -43,7 +43,10 @@ func ca(t *testing.T, name string) *mtls.CA {
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &fixture{t: t, member: ca(t, "member CA"), node: ca(t, "node CA"), nodes: map[fleet.NodeID]fleet.GroupName{"n1": "default", "n2": "second", "n3": "default"}}
+	w := &fixture{
+		t: t, member: ca(t, "member CA"), node: ca(t, "node CA"),
+		nodes: map[fleet.NodeID]fleet.GroupName{"n1": "default", "n2": "second", "n3": "default"},
+	}
 	var err error
 	if w.members, err = mtls.PoolFromPEM(w.member.CertPEM()); err != nil {
 		t.Fatal(err)
@@ -115,7 +118,8 @@ func freeAddr(t *testing.T) string {
 func (w *fixture) options(id fleet.MemberID) bus.Options {
 	w.t.Helper()
 	return bus.Options{
-		Dir: w.t.TempDir(), Cluster: cluster, Member: id, Listen: freeAddr(w.t), RouteListen: freeAddr(w.t), Source: w.source(w.member, cluster, id, ""),
+		Dir: w.t.TempDir(), Cluster: cluster, Member: id, Listen: freeAddr(w.t), RouteListen: freeAddr(w.t),
+		Source:   w.source(w.member, cluster, id, ""),
 		MemberCA: w.members, ClientCAs: w.peers, Admit: w.admit, Telemetry: observability.Discard(),
 	}
 }
@@ -134,7 +138,8 @@ func (w *fixture) open(id fleet.MemberID) (*bus.Bus, bus.Options) {
 // dial connects with the given identity, or without a certificate if src is nil.
 func (w *fixture) dial(b *bus.Bus, src *mtls.Source, more ...nats.Option) (*nats.Conn, error) {
 	tc := mtls.ClientTLS(src, w.members, mtls.MemberServerName(cluster), nil)
-	return nats.Connect("tls://"+b.ClientAddr(), append([]nats.Option{nats.Secure(tc), nats.Timeout(5 * time.Second)}, more...)...)
+	return nats.Connect("tls://"+b.ClientAddr(),
+		append([]nats.Option{nats.Secure(tc), nats.Timeout(5 * time.Second)}, more...)...)
 }
 
 // nodeConn is a node's connection and the permission violations reported on it.
@@ -147,7 +152,8 @@ type nodeConn struct {
 func (w *fixture) connect(b *bus.Bus, id fleet.NodeID) *nodeConn {
 	w.t.Helper()
 	e := &nodeConn{t: w.t, violations: make(chan string, 64)}
-	nc, err := w.dial(b, w.source(w.node, cluster, "", id), nats.CustomInboxPrefix(id.InboxPrefix()), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
+	nc, err := w.dial(b, w.source(w.node, cluster, "", id), nats.CustomInboxPrefix(id.InboxPrefix()),
+		nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
 				e.violations <- err.Error()

@@ -108,7 +108,8 @@ func (f *peerFetcher) fetch(ctx context.Context, m *nats.Msg, key string, notFou
 
 // addToCache caches a response that contains a complete, verified blob.
 func (f *peerFetcher) addToCache(d fleet.Digest, m *nats.Msg) {
-	if _, known := f.cache[d]; known || m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(len(m.Data)) || fleet.DigestOf(m.Data) != d {
+	if _, known := f.cache[d]; known || m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(len(m.Data)) ||
+		fleet.DigestOf(m.Data) != d {
 		return
 	}
 	f.cache[d], f.order, f.size = m.Data, append(f.order, d), f.size+len(m.Data)
@@ -126,7 +127,8 @@ func (f *peerFetcher) Blob(d fleet.Digest) ([]byte, error) {
 	if b, ok := f.cache[d]; ok {
 		return b, nil
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not available on this or any reachable member", d.Short())
+	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not available on this or any reachable member",
+		d.Short())
 }
 
 // servePeer responds to another member if the blob is available locally.

@@ -144,7 +144,8 @@ func chunk(m *nats.Msg, prefix string, lib blobSource) (*nats.Msg, error) {
 	var r fleet.BlobRequest
 	d := fleet.Digest("sha256:" + strings.TrimPrefix(m.Subject, prefix))
 	if len(m.Data) > maxBlobRequest {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "request", "request of %d bytes exceeds the limit of %d", len(m.Data), maxBlobRequest)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "request", "request of %d bytes exceeds the limit of %d",
+			len(m.Data), maxBlobRequest)
 	}
 	if err := errors.Join(d.Validate(), fleet.DecodeStrict(m.Data, &r)); err != nil {
 		return nil, err

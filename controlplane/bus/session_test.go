@@ -120,7 +120,10 @@ func TestUsage_ValidatesReports(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- b.Usage(ctx, func(u fleet.HostUsage) { received <- u }) }()
-	good := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "shop.example.com", Endpoints: []fleet.EndpointUsage{{Method: "GET", Path: "/", Requests: 3}}}
+	good := fleet.HostUsage{
+		Node: "n1", Tenant: "acme", Host: "shop.example.com",
+		Endpoints: []fleet.EndpointUsage{{Method: "GET", Path: "/", Requests: 3}},
+	}
 	eventually(t, "usage is received", func() error {
 		if err := n.Publish("use.n1", encode(t, good)); err != nil {
 			return err
@@ -166,7 +169,8 @@ func TestServe_Poll(t *testing.T) {
 		t.Fatal(err)
 	}
 	var set fleet.ManifestSet
-	if err := fleet.DecodeStrict(m.Data, &set); err != nil || set.Members[0].API != "for-n1" || m.Header.Get(fleet.BlobErrorHeader) != "" {
+	if err := fleet.DecodeStrict(m.Data, &set); err != nil || set.Members[0].API != "for-n1" ||
+		m.Header.Get(fleet.BlobErrorHeader) != "" {
 		t.Errorf("%s %v %v", m.Data, m.Header, err)
 	}
 	if r := <-reports; r.Node != "n1" || r.Boot != "b7" {
@@ -209,7 +213,8 @@ func TestServe_BlobChunks(t *testing.T) {
 			if err != nil || m.Header.Get(fleet.BlobErrorHeader) != "" {
 				t.Fatal(err, m)
 			}
-			if m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(size) || len(m.Data) > fleet.BlobChunkBytes || (len(m.Data) == 0 && size > 0) {
+			if m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(size) || len(m.Data) > fleet.BlobChunkBytes ||
+				(len(m.Data) == 0 && size > 0) {
 				t.Fatalf("a chunk of %d bytes, size %s", len(m.Data), m.Header.Get(fleet.BlobSizeHeader))
 			}
 			got = append(got, m.Data...)
@@ -242,7 +247,8 @@ func TestServe_RejectsInvalidBlobRequests(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, m, err)
 		}
 	}
-	if m, err := n.Request(have, []byte(`{"offset":4}`), 10*time.Second); err != nil || len(m.Data) != 0 || m.Header.Get(fleet.BlobSizeHeader) != "4" {
+	if m, err := n.Request(have, []byte(`{"offset":4}`), 10*time.Second); err != nil || len(m.Data) != 0 ||
+		m.Header.Get(fleet.BlobSizeHeader) != "4" {
 		t.Errorf("request at the end of the blob: %+v %v", m, err)
 	}
 }
@@ -253,7 +259,8 @@ func TestServe_RejectsUnsafeReplySubjects(t *testing.T) {
 	b, _ := w.open("m1")
 	lib := &library{}
 	serve(t, b, lib)
-	if _, err := b.JetStream().CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"other"}}); err != nil {
+	if _, err := b.JetStream().CreateStream(t.Context(),
+		jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"other"}}); err != nil {
 		t.Fatal(err)
 	}
 	n := w.connect(b, "n1")
@@ -345,7 +352,8 @@ func TestServe_FetchesBlobFromPeers(t *testing.T) {
 			got = m
 			return err
 		})
-		if size := got.Header.Get(fleet.BlobSizeHeader); size != strconv.Itoa(len(want)) || !bytes.Equal(got.Data, want[offset:min(len(want), offset+fleet.BlobChunkBytes)]) {
+		if size := got.Header.Get(fleet.BlobSizeHeader); size != strconv.Itoa(len(want)) ||
+			!bytes.Equal(got.Data, want[offset:min(len(want), offset+fleet.BlobChunkBytes)]) {
 			t.Errorf("at %d: %d bytes of %s", offset, len(got.Data), size)
 		}
 	}
@@ -370,7 +378,8 @@ func TestServe_FetchesBlobFromPeers(t *testing.T) {
 			t.Fatalf("cached blob: %+v, %v", m, err)
 		}
 	}
-	if m, err := n.Request(fleet.BlobSubject(fleet.DigestOf([]byte("x"))), []byte(`{}`), 10*time.Second); err != nil || m.Header.Get(fleet.BlobErrorHeader) != "not_found" {
+	if m, err := n.Request(fleet.BlobSubject(fleet.DigestOf([]byte("x"))), []byte(`{}`), 10*time.Second); err != nil ||
+		m.Header.Get(fleet.BlobErrorHeader) != "not_found" {
 		t.Errorf("blob missing on all members: %+v, %v", m, err)
 	}
 	if err := n.Publish("held."+d.Hex(), []byte(`{}`)); err != nil {

@@ -80,7 +80,9 @@ func (k *Checker) checkHealth() fleet.Check {
 
 // checkMember probes the ports, clock and sandbox of a member.
 func (k *Checker) checkMember(ctx context.Context, other fleet.Member) []fleet.Check {
-	ports := fleet.Check{Name: "ports of " + string(other.ID), State: fleet.CheckOK, Detail: "raft, api and nats accept connections"}
+	ports := fleet.Check{
+		Name: "ports of " + string(other.ID), State: fleet.CheckOK, Detail: "raft, api and nats accept connections",
+	}
 	probes := []struct{ name, addr string }{{"raft", other.Raft}, {"api", other.API}, {"nats", other.NATS}}
 	closed := make([]string, len(probes))
 	var clock, sandbox fleet.Check
@@ -100,14 +102,18 @@ func (k *Checker) checkMember(ctx context.Context, other fleet.Member) []fleet.C
 	wg.Wait()
 	closed = slices.DeleteFunc(closed, func(s string) bool { return s == "" })
 	if len(closed) > 0 {
-		ports.State, ports.Detail = fleet.CheckFail, fmt.Sprintf("%s cannot be reached from %s: check that the member is running and that the firewall allows these ports", strings.Join(closed, ", "), k.Member)
+		ports.State, ports.Detail = fleet.CheckFail, fmt.Sprintf(
+			"%s cannot be reached from %s: check that the member is running and that the firewall allows these ports",
+			strings.Join(closed, ", "), k.Member)
 	}
 	return []fleet.Check{ports, clock, sandbox}
 }
 
 // checkClock compares the clock of a member with the local clock.
 func (k *Checker) checkClock(ctx context.Context, other fleet.Member) fleet.Check {
-	c := fleet.Check{Name: "clock of " + string(other.ID), State: fleet.CheckWarn, Detail: "unknown: the member's API is unreachable"}
+	c := fleet.Check{
+		Name: "clock of " + string(other.ID), State: fleet.CheckWarn, Detail: "unknown: the member's API is unreachable",
+	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	remote, err := k.Peers.Time(ctx, other)
@@ -117,7 +123,8 @@ func (k *Checker) checkClock(ctx context.Context, other fleet.Member) fleet.Chec
 	skew := time.Since(remote).Truncate(time.Second)
 	c.State, c.Detail = fleet.CheckOK, fmt.Sprintf("skew is within %s", max(skew.Abs(), time.Second))
 	if skew.Abs() > fleet.MaxClockSkew {
-		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("off by %s from %s (limit %s): synchronize both clocks with NTP", skew, k.Member, fleet.MaxClockSkew)
+		c.State, c.Detail = fleet.CheckFail,
+			fmt.Sprintf("off by %s from %s (limit %s): synchronize both clocks with NTP", skew, k.Member, fleet.MaxClockSkew)
 	}
 	return c
 }
@@ -134,11 +141,14 @@ func (k *Checker) checkNodes() fleet.Check {
 		all++
 		switch {
 		case n.Lock != nil:
-			problems = append(problems, fmt.Sprintf("%s is locked because its identity is in use on two machines: see fleetctl node show %[1]s", n.ID))
+			problems = append(problems,
+				fmt.Sprintf("%s is locked because its identity is in use on two machines: see fleetctl node show %[1]s",
+					n.ID))
 		case n.Observed.State != fleet.NodeUp:
 			problems = append(problems, fmt.Sprintf("%s is %s", n.ID, n.Observed.State))
 		case n.Observed.ClockSkew != "":
-			problems = append(problems, fmt.Sprintf("the clock of %s is off by %s: synchronize it with NTP", n.ID, n.Observed.ClockSkew))
+			problems = append(problems, fmt.Sprintf("the clock of %s is off by %s: synchronize it with NTP", n.ID,
+				n.Observed.ClockSkew))
 		default:
 			up++
 		}

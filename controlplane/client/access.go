@@ -43,13 +43,18 @@ func (c *Client) ListTokens(ctx context.Context, scope fleet.TenantID, q IdleFil
 }
 
 // CreateToken creates an API token of a tenant or of [OperatorScope].
-func (c *Client) CreateToken(ctx context.Context, scope fleet.TenantID, in apiv1.TokenCreate, opts ...Option) (apiv1.TokenCreated, error) {
+func (c *Client) CreateToken(
+	ctx context.Context, scope fleet.TenantID, in apiv1.TokenCreate, opts ...Option,
+) (apiv1.TokenCreated, error) {
 	return call[apiv1.TokenCreated](ctx, c, newRequest(http.MethodPost, scopePath(scope)+"/tokens", nil, in, opts))
 }
 
 // RevokeToken revokes a tenant's token on every member. With [OperatorScope], it revokes any token.
-func (c *Client) RevokeToken(ctx context.Context, scope fleet.TenantID, id fleet.TokenID, opts ...Option) (apiv1.Settled, error) {
-	return call[apiv1.Settled](ctx, c, newRequest(http.MethodDelete, scopePath(scope)+pathf("/tokens/%s", id), nil, nil, opts))
+func (c *Client) RevokeToken(
+	ctx context.Context, scope fleet.TenantID, id fleet.TokenID, opts ...Option,
+) (apiv1.Settled, error) {
+	return call[apiv1.Settled](ctx, c, newRequest(http.MethodDelete, scopePath(scope)+pathf("/tokens/%s", id),
+		nil, nil, opts))
 }
 
 // ListUsers returns the users of a tenant or of [OperatorScope].
@@ -58,7 +63,9 @@ func (c *Client) ListUsers(ctx context.Context, scope fleet.TenantID, q IdleFilt
 }
 
 // CreateUser creates a user of a tenant or of [OperatorScope].
-func (c *Client) CreateUser(ctx context.Context, scope fleet.TenantID, in apiv1.UserCreate, opts ...Option) (fleet.User, error) {
+func (c *Client) CreateUser(
+	ctx context.Context, scope fleet.TenantID, in apiv1.UserCreate, opts ...Option,
+) (fleet.User, error) {
 	return call[fleet.User](ctx, c, newRequest(http.MethodPost, scopePath(scope)+"/users", nil, in, opts))
 }
 
@@ -68,23 +75,33 @@ func (c *Client) GetUser(ctx context.Context, scope fleet.TenantID, name string,
 }
 
 // UpdateUser changes the fields of a user that are set in the request.
-func (c *Client) UpdateUser(ctx context.Context, scope fleet.TenantID, name string, in apiv1.UserUpdate, cond Precondition, opts ...Option) (fleet.User, error) {
-	return call[fleet.User](ctx, c, newRequest(http.MethodPatch, scopePath(scope)+pathf("/users/%s", name), nil, in, opts, cond))
+func (c *Client) UpdateUser(
+	ctx context.Context, scope fleet.TenantID, name string, in apiv1.UserUpdate, cond Precondition, opts ...Option,
+) (fleet.User, error) {
+	return call[fleet.User](ctx, c, newRequest(http.MethodPatch, scopePath(scope)+pathf("/users/%s", name), nil,
+		in, opts, cond))
 }
 
 // DisableUser disables a user and revokes the user's tokens on every member.
-func (c *Client) DisableUser(ctx context.Context, scope fleet.TenantID, name string, opts ...Option) (apiv1.UserRevoked, error) {
-	return call[apiv1.UserRevoked](ctx, c, newRequest(http.MethodPost, scopePath(scope)+pathf("/users/%s/disable", name), nil, nil, opts))
+func (c *Client) DisableUser(
+	ctx context.Context, scope fleet.TenantID, name string, opts ...Option,
+) (apiv1.UserRevoked, error) {
+	return call[apiv1.UserRevoked](ctx, c,
+		newRequest(http.MethodPost, scopePath(scope)+pathf("/users/%s/disable", name), nil, nil, opts))
 }
 
 // EnableUser enables a disabled user.
-func (c *Client) EnableUser(ctx context.Context, scope fleet.TenantID, name string, opts ...Option) (apiv1.UserRevoked, error) {
-	return call[apiv1.UserRevoked](ctx, c, newRequest(http.MethodPost, scopePath(scope)+pathf("/users/%s/enable", name), nil, nil, opts))
+func (c *Client) EnableUser(
+	ctx context.Context, scope fleet.TenantID, name string, opts ...Option,
+) (apiv1.UserRevoked, error) {
+	return call[apiv1.UserRevoked](ctx, c, newRequest(http.MethodPost, scopePath(scope)+pathf("/users/%s/enable", name),
+		nil, nil, opts))
 }
 
 // DeleteUser deletes a user and the user's tokens.
 func (c *Client) DeleteUser(ctx context.Context, scope fleet.TenantID, name string, opts ...Option) (apiv1.Settled, error) {
-	return call[apiv1.Settled](ctx, c, newRequest(http.MethodDelete, scopePath(scope)+pathf("/users/%s", name), nil, nil, opts))
+	return call[apiv1.Settled](ctx, c, newRequest(http.MethodDelete, scopePath(scope)+pathf("/users/%s", name),
+		nil, nil, opts))
 }
 
 // ListRoles returns the built-in roles and the custom roles of a tenant or of [OperatorScope].
@@ -93,7 +110,9 @@ func (c *Client) ListRoles(ctx context.Context, scope fleet.TenantID, opts ...Op
 }
 
 // CreateRole creates a custom role.
-func (c *Client) CreateRole(ctx context.Context, scope fleet.TenantID, in apiv1.RoleCreate, opts ...Option) (apiv1.Role, error) {
+func (c *Client) CreateRole(
+	ctx context.Context, scope fleet.TenantID, in apiv1.RoleCreate, opts ...Option,
+) (apiv1.Role, error) {
 	return call[apiv1.Role](ctx, c, newRequest(http.MethodPost, scopePath(scope)+"/roles", nil, in, opts))
 }
 
@@ -108,7 +127,9 @@ func (c *Client) GetAccessPolicy(ctx context.Context, opts ...Option) (fleet.Acc
 }
 
 // UpdateAccessPolicy changes the fields of the access policy that are set in the request.
-func (c *Client) UpdateAccessPolicy(ctx context.Context, in apiv1.AccessUpdate, cond Precondition, opts ...Option) (fleet.AccessPolicy, error) {
+func (c *Client) UpdateAccessPolicy(
+	ctx context.Context, in apiv1.AccessUpdate, cond Precondition, opts ...Option,
+) (fleet.AccessPolicy, error) {
 	return call[fleet.AccessPolicy](ctx, c, newRequest(http.MethodPatch, "/v1/access", nil, in, opts, cond))
 }
 
@@ -124,7 +145,8 @@ func (c *Client) GetApproval(ctx context.Context, id string, opts ...Option) (fl
 
 // Approve approves and executes another user's request. It is never retried.
 func (c *Client) Approve(ctx context.Context, id string, opts ...Option) (fleet.Approval, error) {
-	return call[fleet.Approval](ctx, c, newRequest(http.MethodPost, pathf("/v1/approvals/%s/approve", id), nil, nil, opts, NoRetry()))
+	return call[fleet.Approval](ctx, c, newRequest(http.MethodPost, pathf("/v1/approvals/%s/approve", id), nil, nil,
+		opts, NoRetry()))
 }
 
 // Deny denies another user's request, or withdraws the caller's own.

@@ -41,7 +41,8 @@ func decode[T any](r request, raw []byte) (T, error) {
 	}
 	var v T
 	if err := json.Unmarshal(raw, &v); err != nil {
-		return v, fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that the client is not older than the control plane", err)
+		return v, fleet.NewError(fleet.ErrCorrupt, "",
+			"cannot decode the API response (%v): check that the client is not older than the control plane", err)
 	}
 	return v, nil
 }

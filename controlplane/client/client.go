@@ -269,11 +269,16 @@ func unreachableError(ctx context.Context, addrs []string, err error) error {
 	case errors.Is(err, fleet.ErrDenied): // a CA pin mismatch already carries its own advice
 		return fleet.NewError(fleet.ErrDenied, "token", "the API at %s: %v", strings.Join(addrs, ", "), err)
 	case errors.As(err, &unknown):
-		return fleet.NewError(fleet.ErrUnavailable, "cacert", "the API at %s has a certificate from an unknown CA: set FLEETCTL_CACERT to the cluster's api-ca.crt", strings.Join(addrs, ", "))
+		return fleet.NewError(fleet.ErrUnavailable, "cacert",
+			"the API at %s has a certificate from an unknown CA: set FLEETCTL_CACERT to the cluster's api-ca.crt",
+			strings.Join(addrs, ", "))
 	case errors.Is(err, context.DeadlineExceeded) && !notSent(err):
-		return fleet.NewError(fleet.ErrTimeout, "addr", "the API at %s did not respond in time: %v", strings.Join(addrs, ", "), err)
+		return fleet.NewError(fleet.ErrTimeout, "addr", "the API at %s did not respond in time: %v",
+			strings.Join(addrs, ", "), err)
 	}
-	return fleet.NewError(fleet.ErrUnavailable, "addr", "the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or try another member", strings.Join(addrs, ", "), err)
+	return fleet.NewError(fleet.ErrUnavailable, "addr",
+		"the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or try another member",
+		strings.Join(addrs, ", "), err)
 }
 
 func readResponse(res *http.Response) ([]byte, error) {
@@ -295,7 +300,8 @@ func readResponse(res *http.Response) ([]byte, error) {
 	}
 	p := &apiv1.Problem{}
 	if err := json.Unmarshal(body, p); err != nil || p.Kind == "" {
-		return nil, fmt.Errorf("%w: the server returned %s, which is not an Edgefleet API error: check the address", fleet.ErrUnavailable, res.Status)
+		return nil, fmt.Errorf("%w: the server returned %s, which is not an Edgefleet API error: check the address",
+			fleet.ErrUnavailable, res.Status)
 	}
 	return nil, p
 }

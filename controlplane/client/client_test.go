@@ -105,10 +105,13 @@ func TestNew_ValidatesOptions(t *testing.T) {
 func TestDo_SendsTokenQueryAndBody(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		_ = json.NewEncoder(w).Encode([]string{r.Method, r.URL.RequestURI(), r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body)})
+		_ = json.NewEncoder(w).Encode([]string{
+			r.Method, r.URL.RequestURI(), r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body),
+		})
 	})
 	var got []string
-	err := open(t, s.ca(), "https://"+s.addr()+"/").Do(t.Context(), http.MethodPatch, "/v1/tenants/a", url.Values{"q": {"x y"}}, map[string]int{"n": 1}, &got)
+	err := open(t, s.ca(), "https://"+s.addr()+"/").Do(t.Context(), http.MethodPatch, "/v1/tenants/a",
+		url.Values{"q": {"x y"}}, map[string]int{"n": 1}, &got)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +138,8 @@ func TestClient_NoFailoverOnProblem(t *testing.T) {
 		_, _ = io.WriteString(w, p)
 	})
 	second := serve(t, respond(`{}`))
-	_, err := open(t, append(first.ca(), second.ca()...), first.addr(), second.addr()).Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil)
+	_, err := open(t, append(first.ca(), second.ca()...), first.addr(), second.addr()).Raw(t.Context(), http.MethodGet,
+		"/v1/x", nil, nil)
 	if !errors.Is(err, fleet.ErrUnavailable) || second.hits.Load() != 0 {
 		t.Errorf("got %v, and %d requests to the next member", err, second.hits.Load())
 	}
@@ -143,10 +147,15 @@ func TestClient_NoFailoverOnProblem(t *testing.T) {
 
 func TestProblem_Unwrap(t *testing.T) {
 	for kind, sentinel := range map[string]error{
-		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied, "not_found": fleet.ErrNotFound,
-		"conflict": fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited, "sealed": fleet.ErrSealed,
+		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied,
+		"not_found": fleet.ErrNotFound,
+		"conflict":  fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited,
+		"sealed": fleet.ErrSealed,
 	} {
-		want := apiv1.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "next step", RequestID: "r1"}
+		want := apiv1.Problem{
+			Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name",
+			Detail: "next step", RequestID: "r1",
+		}
 		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(want.Status)
 			_ = json.NewEncoder(w).Encode(want)
@@ -168,10 +177,12 @@ func TestClient_ForeignResponse(t *testing.T) {
 		body   string
 		want   string
 	}{
-		"proxy error page": {502, "<html>Bad Gateway</html>", "the server returned 502 Bad Gateway, which is not an Edgefleet API error"},
-		"foreign JSON":     {404, `{"message":"no"}`, "404 Not Found"},
-		"redirect":         {302, "", "302 Found"},
-		"HTML body":        {200, "<html>hello</html>", "decode response of GET /v1/x"},
+		"proxy error page": {
+			502, "<html>Bad Gateway</html>", "the server returned 502 Bad Gateway, which is not an Edgefleet API error",
+		},
+		"foreign JSON": {404, `{"message":"no"}`, "404 Not Found"},
+		"redirect":     {302, "", "302 Found"},
+		"HTML body":    {200, "<html>hello</html>", "decode response of GET /v1/x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -197,7 +208,8 @@ func TestClient_ResponseTooLarge(t *testing.T) {
 			}
 		}
 	})
-	if _, err := open(t, s.ca(), s.addr()).Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrTooLarge) {
+	if _, err := open(t, s.ca(), s.addr()).Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); !errors.Is(err,
+		fleet.ErrTooLarge) {
 		t.Errorf("got %v, want too large", err)
 	}
 }
@@ -208,7 +220,8 @@ func TestClient_Timeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Raw(t.Context(), http.MethodPost, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrTimeout) || !strings.Contains(err.Error(), s.addr()) {
+	if _, err := c.Raw(t.Context(), http.MethodPost, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrTimeout) ||
+		!strings.Contains(err.Error(), s.addr()) {
 		t.Errorf("got %v, want a timeout that names the address", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -221,14 +234,21 @@ func TestClient_Timeout(t *testing.T) {
 func TestClient_VerifiesCertificates(t *testing.T) {
 	s, foreign := serve(t, respond(`{}`)), serve(t, respond(`{}`))
 	c := open(t, nil, foreign.addr()) // not trusted by the system roots
-	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); err == nil || fleet.AsError(err).Field != "cacert" || !strings.Contains(err.Error(), "set FLEETCTL_CACERT") {
+	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); err == nil ||
+		fleet.AsError(err).Field != "cacert" || !strings.Contains(err.Error(), "set FLEETCTL_CACERT") {
 		t.Errorf("got %v", err)
 	}
-	c, err := client.New(client.Options{Addrs: []string{s.addr()}, TLS: &tls.Config{MinVersion: tls.VersionTLS13, ServerName: "wrong.example", RootCAs: s.Client().Transport.(*http.Transport).TLSClientConfig.RootCAs}})
+	c, err := client.New(client.Options{
+		Addrs: []string{s.addr()}, TLS: &tls.Config{
+			MinVersion: tls.VersionTLS13, ServerName: "wrong.example",
+			RootCAs: s.Client().Transport.(*http.Transport).TLSClientConfig.RootCAs,
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "wrong.example") {
+	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "wrong.example") {
 		t.Errorf("got %v, want a hostname mismatch", err)
 	}
 	if n := s.hits.Load() + foreign.hits.Load(); n != 0 {

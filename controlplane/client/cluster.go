@@ -42,8 +42,11 @@ func (c *Client) RemoveMember(ctx context.Context, id fleet.MemberID, opts ...Op
 }
 
 // TransferLeader transfers leadership to another voter. It is never retried.
-func (c *Client) TransferLeader(ctx context.Context, in apiv1.LeaderTransfer, opts ...Option) (apiv1.LeaderTransferred, error) {
-	return call[apiv1.LeaderTransferred](ctx, c, newRequest(http.MethodPost, "/v1/cluster/transfer-leader", nil, in, opts, NoRetry()))
+func (c *Client) TransferLeader(
+	ctx context.Context, in apiv1.LeaderTransfer, opts ...Option,
+) (apiv1.LeaderTransferred, error) {
+	return call[apiv1.LeaderTransferred](ctx, c, newRequest(http.MethodPost, "/v1/cluster/transfer-leader", nil, in,
+		opts, NoRetry()))
 }
 
 // GetKEKStatus returns the status of the key-encryption keys.
@@ -72,7 +75,9 @@ func (c *Client) ListIncarnations(ctx context.Context, opts ...Option) ([]fleet.
 }
 
 // StartIncarnation starts a new incarnation with a statement signed by the recovery key.
-func (c *Client) StartIncarnation(ctx context.Context, in apiv1.IncarnationStart, opts ...Option) (fleet.IncarnationRecord, error) {
+func (c *Client) StartIncarnation(
+	ctx context.Context, in apiv1.IncarnationStart, opts ...Option,
+) (fleet.IncarnationRecord, error) {
 	return call[fleet.IncarnationRecord](ctx, c, newRequest(http.MethodPost, "/v1/cluster/incarnations", nil, in, opts))
 }
 
@@ -92,7 +97,9 @@ func (c *Client) GetDrill(ctx context.Context, id string, opts ...Option) (fleet
 }
 
 // UpdateDrill writes a drill's marker or result.
-func (c *Client) UpdateDrill(ctx context.Context, id string, in apiv1.DrillUpdate, cond Precondition, opts ...Option) (fleet.Drill, error) {
+func (c *Client) UpdateDrill(
+	ctx context.Context, id string, in apiv1.DrillUpdate, cond Precondition, opts ...Option,
+) (fleet.Drill, error) {
 	return call[fleet.Drill](ctx, c, newRequest(http.MethodPatch, pathf("/v1/drills/%s", id), nil, in, opts, cond))
 }
 

@@ -105,17 +105,22 @@ type AuditExport struct {
 }
 
 // ListEvents returns a tenant's attack events, newest first. Use [Limit] unless the filter is narrow.
-func (c *Client) ListEvents(ctx context.Context, tenant fleet.TenantID, q EventFilter, opts ...Option) ([]fleet.Event, error) {
+func (c *Client) ListEvents(
+	ctx context.Context, tenant fleet.TenantID, q EventFilter, opts ...Option,
+) ([]fleet.Event, error) {
 	return listPages[fleet.Event](ctx, c, pathf("/v1/tenants/%s/events", tenant), encodeQuery(q), opts)
 }
 
 // GetEvent returns an attack event.
 func (c *Client) GetEvent(ctx context.Context, tenant fleet.TenantID, id fleet.EventID, opts ...Option) (fleet.Event, error) {
-	return call[fleet.Event](ctx, c, newRequest(http.MethodGet, pathf("/v1/tenants/%s/events/%s", tenant, id), nil, nil, opts))
+	return call[fleet.Event](ctx, c, newRequest(http.MethodGet, pathf("/v1/tenants/%s/events/%s", tenant, id),
+		nil, nil, opts))
 }
 
 // QueryEvents aggregates a tenant's events. Each row has the grouped fields and the selected measures.
-func (c *Client) QueryEvents(ctx context.Context, tenant fleet.TenantID, q EventQuery, opts ...Option) ([]map[string]json.RawMessage, error) {
+func (c *Client) QueryEvents(
+	ctx context.Context, tenant fleet.TenantID, q EventQuery, opts ...Option,
+) ([]map[string]json.RawMessage, error) {
 	return listPages[map[string]json.RawMessage](ctx, c, pathf("/v1/tenants/%s/events:query", tenant), encodeQuery(q), opts)
 }
 
@@ -125,13 +130,18 @@ func (c *Client) ExportEvents(ctx context.Context, tenant fleet.TenantID, q Even
 }
 
 // ListAttacks returns a tenant's attacks, most recent hit first.
-func (c *Client) ListAttacks(ctx context.Context, tenant fleet.TenantID, q AttackFilter, opts ...Option) ([]fleet.Attack, error) {
+func (c *Client) ListAttacks(
+	ctx context.Context, tenant fleet.TenantID, q AttackFilter, opts ...Option,
+) ([]fleet.Attack, error) {
 	return listPages[fleet.Attack](ctx, c, pathf("/v1/tenants/%s/attacks", tenant), encodeQuery(q), opts)
 }
 
 // GetAttack returns an attack. [Client.ListEvents] returns its hits.
-func (c *Client) GetAttack(ctx context.Context, tenant fleet.TenantID, id fleet.AttackID, opts ...Option) (fleet.Attack, error) {
-	return call[fleet.Attack](ctx, c, newRequest(http.MethodGet, pathf("/v1/tenants/%s/attacks/%s", tenant, id), nil, nil, opts))
+func (c *Client) GetAttack(
+	ctx context.Context, tenant fleet.TenantID, id fleet.AttackID, opts ...Option,
+) (fleet.Attack, error) {
+	return call[fleet.Attack](ctx, c, newRequest(http.MethodGet, pathf("/v1/tenants/%s/attacks/%s", tenant, id),
+		nil, nil, opts))
 }
 
 // ListEventLedgers returns the counts of produced, stored and lost events per tenant and node.
@@ -159,7 +169,9 @@ func (c *Client) GetAuditKey(ctx context.Context, opts ...Option) (apiv1.AuditKe
 // across members and deduplicates events. If onError is not nil, it is called for each disconnect and each gap that a
 // member reports. Events that reach the members during a disconnect, more than [Overlap] after their timestamp, are
 // missed.
-func (c *Client) FollowEvents(ctx context.Context, tenant fleet.TenantID, onError func(error), fn func(fleet.Event) error, opts ...Option) error {
+func (c *Client) FollowEvents(
+	ctx context.Context, tenant fleet.TenantID, onError func(error), fn func(fleet.Event) error, opts ...Option,
+) error {
 	r := newRequest(http.MethodGet, pathf("/v1/tenants/%s/events:tail", tenant), nil, nil, opts)
 	return c.follow(ctx, r.path, nil, onError, decodeEvents(r, fn))
 }

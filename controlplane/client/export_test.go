@@ -18,7 +18,9 @@ func Stream(ctx context.Context, c *Client, path string, fn func(data []byte) er
 	return c.streamOnce(ctx, newRequest(http.MethodGet, path, nil, nil, nil), dataOnly(fn))
 }
 
-func Follow(ctx context.Context, c *Client, path string, query url.Values, onError func(error), fn func(data []byte) error) error {
+func Follow(
+	ctx context.Context, c *Client, path string, query url.Values, onError func(error), fn func(data []byte) error,
+) error {
 	return c.follow(ctx, path, query, onError, fn)
 }
 

@@ -35,7 +35,8 @@ func (i Internal) GetRaftStats(ctx context.Context, opts ...Option) (apiv1.RaftS
 
 // ListAuditSegments returns the audit segments that the responding member stores.
 func (i Internal) ListAuditSegments(ctx context.Context, opts ...Option) (apiv1.StoredAuditSegments, error) {
-	return call[apiv1.StoredAuditSegments](ctx, i.c, newRequest(http.MethodGet, "/v1/cluster/audit/inventory", nil, nil, opts))
+	return call[apiv1.StoredAuditSegments](ctx, i.c,
+		newRequest(http.MethodGet, "/v1/cluster/audit/inventory", nil, nil, opts))
 }
 
 // GetAuditSegment returns an audit segment.
@@ -83,6 +84,8 @@ func (i Internal) ListEventWatermarks(ctx context.Context, node fleet.NodeID, bo
 // GetEventRange decodes into out the events of a node's boot with sequence numbers from through to. The response may
 // end earlier. The event store defines the type of out.
 func (i Internal) GetEventRange(ctx context.Context, node fleet.NodeID, boot string, from, to uint64, out any) error {
-	q := url.Values{"node": {string(node)}, "boot": {boot}, "from": {strconv.FormatUint(from, 10)}, "to": {strconv.FormatUint(to, 10)}}
+	q := url.Values{
+		"node": {string(node)}, "boot": {boot}, "from": {strconv.FormatUint(from, 10)}, "to": {strconv.FormatUint(to, 10)},
+	}
 	return i.c.Do(ctx, http.MethodGet, "/v1/cluster/events/part", q, nil, out)
 }

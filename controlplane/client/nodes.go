@@ -15,7 +15,9 @@ type NodeFilter struct {
 }
 
 // CreateJoinToken creates a single-use token with which a node or member joins the cluster.
-func (c *Client) CreateJoinToken(ctx context.Context, in apiv1.JoinTokenCreate, opts ...Option) (apiv1.JoinTokenCreated, error) {
+func (c *Client) CreateJoinToken(
+	ctx context.Context, in apiv1.JoinTokenCreate, opts ...Option,
+) (apiv1.JoinTokenCreated, error) {
 	return call[apiv1.JoinTokenCreated](ctx, c, newRequest(http.MethodPost, "/v1/join-tokens", nil, in, opts))
 }
 
@@ -30,12 +32,16 @@ func (c *Client) GetNode(ctx context.Context, id fleet.NodeID, opts ...Option) (
 }
 
 // WatchNode calls fn with a node, and again after each change. See [WatchOptions].
-func (c *Client) WatchNode(ctx context.Context, id fleet.NodeID, o WatchOptions, fn func(apiv1.NodeView) error, opts ...Option) error {
+func (c *Client) WatchNode(
+	ctx context.Context, id fleet.NodeID, o WatchOptions, fn func(apiv1.NodeView) error, opts ...Option,
+) error {
 	return watch(ctx, c, pathf("/v1/nodes/%s", id), nil, o, fn, opts...)
 }
 
 // UpdateNode changes the fields of a node that are set in the request.
-func (c *Client) UpdateNode(ctx context.Context, id fleet.NodeID, in apiv1.NodePatch, cond Precondition, opts ...Option) (fleet.Node, error) {
+func (c *Client) UpdateNode(
+	ctx context.Context, id fleet.NodeID, in apiv1.NodePatch, cond Precondition, opts ...Option,
+) (fleet.Node, error) {
 	return call[fleet.Node](ctx, c, newRequest(http.MethodPatch, pathf("/v1/nodes/%s", id), nil, in, opts, cond))
 }
 
@@ -60,7 +66,9 @@ func (c *Client) GetGroup(ctx context.Context, group fleet.GroupName, opts ...Op
 }
 
 // PutGroup replaces a node group's settings, or creates the group if cond is [IfNoneMatch].
-func (c *Client) PutGroup(ctx context.Context, group fleet.GroupName, in fleet.GroupSpec, cond Precondition, opts ...Option) (fleet.Group, error) {
+func (c *Client) PutGroup(
+	ctx context.Context, group fleet.GroupName, in fleet.GroupSpec, cond Precondition, opts ...Option,
+) (fleet.Group, error) {
 	return call[fleet.Group](ctx, c, newRequest(http.MethodPut, pathf("/v1/groups/%s", group), nil, in, opts, cond))
 }
 
@@ -70,7 +78,9 @@ func (c *Client) GetGroupKeys(ctx context.Context, group fleet.GroupName, opts .
 }
 
 // RekeyGroup starts a new key epoch for a node group, for example after a node was stolen.
-func (c *Client) RekeyGroup(ctx context.Context, group fleet.GroupName, in apiv1.GroupRekey, opts ...Option) (fleet.GroupEpoch, error) {
+func (c *Client) RekeyGroup(
+	ctx context.Context, group fleet.GroupName, in apiv1.GroupRekey, opts ...Option,
+) (fleet.GroupEpoch, error) {
 	return call[fleet.GroupEpoch](ctx, c, newRequest(http.MethodPost, pathf("/v1/groups/%s/rekey", group), nil, in, opts))
 }
 
@@ -80,7 +90,9 @@ func (c *Client) GetCanaryPolicy(ctx context.Context, group fleet.GroupName, opt
 }
 
 // SetCanaryPolicy sets how long the canary node runs a tenant change before the other nodes receive it.
-func (c *Client) SetCanaryPolicy(ctx context.Context, group fleet.GroupName, in apiv1.CanarySet, opts ...Option) (fleet.CanaryPolicy, error) {
+func (c *Client) SetCanaryPolicy(
+	ctx context.Context, group fleet.GroupName, in apiv1.CanarySet, opts ...Option,
+) (fleet.CanaryPolicy, error) {
 	return call[fleet.CanaryPolicy](ctx, c, newRequest(http.MethodPost, pathf("/v1/groups/%s/canary", group), nil, in, opts))
 }
 
@@ -95,7 +107,9 @@ func (c *Client) GetRegion(ctx context.Context, name fleet.RegionName, opts ...O
 }
 
 // WithdrawRegion removes a region's nodes from DNS.
-func (c *Client) WithdrawRegion(ctx context.Context, name fleet.RegionName, in apiv1.RegionWithdraw, opts ...Option) (fleet.Region, error) {
+func (c *Client) WithdrawRegion(
+	ctx context.Context, name fleet.RegionName, in apiv1.RegionWithdraw, opts ...Option,
+) (fleet.Region, error) {
 	return call[fleet.Region](ctx, c, newRequest(http.MethodPost, pathf("/v1/regions/%s/withdraw", name), nil, in, opts))
 }
 

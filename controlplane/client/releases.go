@@ -28,7 +28,9 @@ func (c *Client) GetRepository(ctx context.Context, opts ...Option) (release.Rep
 
 // PublishRepository publishes signed release metadata. Upload the files first with [Client.UploadReleaseFile]. It
 // starts no rollout.
-func (c *Client) PublishRepository(ctx context.Context, in release.Repository, q PublishOptions, opts ...Option) (release.Summary, error) {
+func (c *Client) PublishRepository(
+	ctx context.Context, in release.Repository, q PublishOptions, opts ...Option,
+) (release.Summary, error) {
 	return call[release.Summary](ctx, c, newRequest(http.MethodPost, "/v1/releases", encodeQuery(q), in, opts))
 }
 
@@ -38,13 +40,19 @@ func (c *Client) DownloadReleaseFile(ctx context.Context, digest fleet.Digest, w
 }
 
 // PromoteRelease makes a release available to the node groups of the next ring.
-func (c *Client) PromoteRelease(ctx context.Context, version string, in apiv1.ReleasePromote, opts ...Option) (release.Summary, error) {
-	return call[release.Summary](ctx, c, newRequest(http.MethodPost, pathf("/v1/releases/%s/promote", version), nil, in, opts))
+func (c *Client) PromoteRelease(
+	ctx context.Context, version string, in apiv1.ReleasePromote, opts ...Option,
+) (release.Summary, error) {
+	return call[release.Summary](ctx, c,
+		newRequest(http.MethodPost, pathf("/v1/releases/%s/promote", version), nil, in, opts))
 }
 
 // SetReleaseEndOfLife announces the end of support for a release.
-func (c *Client) SetReleaseEndOfLife(ctx context.Context, version string, in apiv1.ReleaseEndOfLife, opts ...Option) (release.Summary, error) {
-	return call[release.Summary](ctx, c, newRequest(http.MethodPost, pathf("/v1/releases/%s/end-of-life", version), nil, in, opts))
+func (c *Client) SetReleaseEndOfLife(
+	ctx context.Context, version string, in apiv1.ReleaseEndOfLife, opts ...Option,
+) (release.Summary, error) {
+	return call[release.Summary](ctx, c,
+		newRequest(http.MethodPost, pathf("/v1/releases/%s/end-of-life", version), nil, in, opts))
 }
 
 // ListReleaseKeys returns the control plane's online TUF keys.
@@ -68,8 +76,11 @@ func (c *Client) AddFinding(ctx context.Context, in apiv1.ReleaseFindingAdd, opt
 }
 
 // CloseFinding closes a finding. It requires [Options.Reason].
-func (c *Client) CloseFinding(ctx context.Context, version string, name string, opts ...Option) (fleet.ReleaseFinding, error) {
-	return call[fleet.ReleaseFinding](ctx, c, newRequest(http.MethodPost, pathf("/v1/release-findings/%s/%s/close", version, name), nil, nil, opts))
+func (c *Client) CloseFinding(
+	ctx context.Context, version string, name string, opts ...Option,
+) (fleet.ReleaseFinding, error) {
+	return call[fleet.ReleaseFinding](ctx, c,
+		newRequest(http.MethodPost, pathf("/v1/release-findings/%s/%s/close", version, name), nil, nil, opts))
 }
 
 // ListManagedReleases returns the managed rules releases, newest first.
@@ -79,7 +90,8 @@ func (c *Client) ListManagedReleases(ctx context.Context, opts ...Option) ([]api
 
 // WithdrawManagedRelease withdraws a managed rules release. Node groups that run it roll back.
 func (c *Client) WithdrawManagedRelease(ctx context.Context, version string, opts ...Option) (fleet.Withdrawal, error) {
-	return call[fleet.Withdrawal](ctx, c, newRequest(http.MethodPost, pathf("/v1/rulesets/%s/withdraw", version), nil, nil, opts))
+	return call[fleet.Withdrawal](ctx, c, newRequest(http.MethodPost, pathf("/v1/rulesets/%s/withdraw", version),
+		nil, nil, opts))
 }
 
 // UploadReleaseFile uploads size bytes from body as a file of a release that is about to be published. It is never

@@ -143,7 +143,9 @@ func (c *Client) mutate(ctx context.Context, r request) ([]byte, error) {
 			if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) {
 				return nil, ctx.Err()
 			}
-			return nil, fmt.Errorf("%w; the outcome is unknown: retry with idempotency key %s to apply the change at most once", unknown, r.header.Get(headerIdempotencyKey))
+			return nil, fmt.Errorf(
+				"%w; the outcome is unknown: retry with idempotency key %s to apply the change at most once", unknown,
+				r.header.Get(headerIdempotencyKey))
 		}
 	}
 }

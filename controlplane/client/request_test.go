@@ -92,15 +92,19 @@ func TestMutate_NoRetry(t *testing.T) {
 		opts []client.Option
 		key  bool
 	}{
-		"rejected":     {bad: reject(503, rejected), open: open, key: true},
-		"no token":     {bad: hangUp, open: anonymous},
-		"NoRetry":      {bad: hangUp, open: open, opts: []client.Option{client.NoRetry()}},
-		"key conflict": {bad: reject(422, `{"status":422,"kind":"key_reused","detail":"d"}`), open: open, opts: []client.Option{client.Key("mine")}, key: true},
+		"rejected": {bad: reject(503, rejected), open: open, key: true},
+		"no token": {bad: hangUp, open: anonymous},
+		"NoRetry":  {bad: hangUp, open: open, opts: []client.Option{client.NoRetry()}},
+		"key conflict": {
+			bad: reject(422, `{"status":422,"kind":"key_reused","detail":"d"}`), open: open,
+			opts: []client.Option{client.Key("mine")}, key: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var k keyRecorder
 			first, second := serve(t, k.wrap(test.bad)), serve(t, respond(`{}`))
-			_, err := test.open(t, append(first.ca(), second.ca()...), first.addr(), second.addr()).Raw(t.Context(), http.MethodPost, "/v1/x", nil, nil, test.opts...)
+			_, err := test.open(t, append(first.ca(), second.ca()...), first.addr(), second.addr()).Raw(t.Context(),
+				http.MethodPost, "/v1/x", nil, nil, test.opts...)
 			if err == nil || second.hits.Load() != 0 || len(k.all()) != 1 || (k.all()[0] != "") != test.key {
 				t.Errorf("got %v with keys %q and %d requests to the next member", err, k.all(), second.hits.Load())
 			}
@@ -110,12 +114,16 @@ func TestMutate_NoRetry(t *testing.T) {
 
 func TestMutate_ErrorIncludesKey(t *testing.T) {
 	s := serve(t, hangUp)
-	c, err := client.New(client.Options{Addrs: []string{s.addr()}, CACert: s.ca(), Token: "t", Key: "my-key", Timeout: 300 * time.Millisecond})
+	c, err := client.New(client.Options{
+		Addrs: []string{s.addr()}, CACert: s.ca(), Token: "t", Key: "my-key", Timeout: 300 * time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = c.Raw(t.Context(), http.MethodPost, "/v1/x", nil, nil)
-	if !errors.Is(err, fleet.ErrOutcomeUnknown) || !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) || !strings.Contains(err.Error(), "my-key") || s.hits.Load() < 2 {
+	if !errors.Is(err, fleet.ErrOutcomeUnknown) ||
+		!errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) ||
+		!strings.Contains(err.Error(), "my-key") || s.hits.Load() < 2 {
 		t.Errorf("got %v after %d requests", err, s.hits.Load())
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -138,7 +146,10 @@ func TestMutate_MemberExitsAfterRequest(t *testing.T) {
 		hangUp(w, r)
 	}))
 	t.Cleanup(s.Close)
-	c, err := client.New(client.Options{Addrs: []string{s.URL}, Token: "eft1.t.secret", TLS: s.Client().Transport.(*http.Transport).TLSClientConfig, Timeout: 2 * time.Second})
+	c, err := client.New(client.Options{
+		Addrs: []string{s.URL}, Token: "eft1.t.secret", TLS: s.Client().Transport.(*http.Transport).TLSClientConfig,
+		Timeout: 2 * time.Second,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +169,9 @@ func TestMutate_PendingApproval(t *testing.T) {
 		_, _ = io.WriteString(w, `{"id":"ap-1"}`)
 	}))
 	t.Cleanup(s.Close)
-	c, err := client.New(client.Options{Addrs: []string{s.URL}, Token: "eft1.t.secret", TLS: s.Client().Transport.(*http.Transport).TLSClientConfig})
+	c, err := client.New(client.Options{
+		Addrs: []string{s.URL}, Token: "eft1.t.secret", TLS: s.Client().Transport.(*http.Transport).TLSClientConfig,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -34,12 +34,16 @@ func (c *Client) GetRollout(ctx context.Context, id string, opts ...Option) (api
 }
 
 // WatchRollout calls fn with a rollout, and again after each change. See [WatchOptions].
-func (c *Client) WatchRollout(ctx context.Context, id string, o WatchOptions, fn func(apiv1.Rollout) error, opts ...Option) error {
+func (c *Client) WatchRollout(
+	ctx context.Context, id string, o WatchOptions, fn func(apiv1.Rollout) error, opts ...Option,
+) error {
 	return watch(ctx, c, pathf("/v1/rollouts/%s", id), nil, o, fn, opts...)
 }
 
 // ControlRollout pauses, resumes, throttles, promotes, aborts, retries or rolls back a rollout.
-func (c *Client) ControlRollout(ctx context.Context, id string, in apiv1.RolloutAction, opts ...Option) (fleet.NodeRollout, error) {
+func (c *Client) ControlRollout(
+	ctx context.Context, id string, in apiv1.RolloutAction, opts ...Option,
+) (fleet.NodeRollout, error) {
 	return call[fleet.NodeRollout](ctx, c, newRequest(http.MethodPost, pathf("/v1/rollouts/%s/actions", id), nil, in, opts))
 }
 
@@ -49,7 +53,9 @@ func (c *Client) GetRolloutPolicy(ctx context.Context, group fleet.GroupName, op
 }
 
 // SetRolloutPolicy replaces a node group's rollout policy.
-func (c *Client) SetRolloutPolicy(ctx context.Context, group fleet.GroupName, in fleet.RolloutPolicy, opts ...Option) (fleet.GroupUpdates, error) {
+func (c *Client) SetRolloutPolicy(
+	ctx context.Context, group fleet.GroupName, in fleet.RolloutPolicy, opts ...Option,
+) (fleet.GroupUpdates, error) {
 	return call[fleet.GroupUpdates](ctx, c, newRequest(http.MethodPost, pathf("/v1/groups/%s/updates", group), nil, in, opts))
 }
 
@@ -99,6 +105,8 @@ func (c *Client) GetIncident(ctx context.Context, id string, opts ...Option) (fl
 }
 
 // AdvanceIncident marks an incident as acknowledged, mitigated or resolved.
-func (c *Client) AdvanceIncident(ctx context.Context, id string, in apiv1.IncidentAdvance, opts ...Option) (fleet.Incident, error) {
+func (c *Client) AdvanceIncident(
+	ctx context.Context, id string, in apiv1.IncidentAdvance, opts ...Option,
+) (fleet.Incident, error) {
 	return call[fleet.Incident](ctx, c, newRequest(http.MethodPost, pathf("/v1/incidents/%s/state", id), nil, in, opts))
 }

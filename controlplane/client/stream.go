@@ -113,7 +113,9 @@ const maxSeen = 200_000
 const reconnectDelay = 500 * time.Millisecond
 
 // follow passes the data of each event at path to fn, which must not retain it. See Client.FollowEvents.
-func (c *Client) follow(ctx context.Context, path string, query url.Values, onError func(error), fn func(data []byte) error) error {
+func (c *Client) follow(
+	ctx context.Context, path string, query url.Values, onError func(error), fn func(data []byte) error,
+) error {
 	f := &follower{seen: map[string]int64{}, fn: fn, onError: onError}
 	rotated := *c
 	for {
@@ -162,7 +164,9 @@ func (f *follower) handle(e sse) error {
 	switch e.event {
 	case "gap":
 		if f.onError != nil {
-			f.onError(fmt.Errorf("%w: events may be missing here: the member no longer has all events since the last received (%s)", fleet.ErrNotFound, e.data))
+			f.onError(fmt.Errorf(
+				"%w: events may be missing here: the member no longer has all events since the last received (%s)",
+				fleet.ErrNotFound, e.data))
 		}
 		return nil
 	case "resume":

@@ -57,7 +57,8 @@ func TestStream_Errors(t *testing.T) {
 		},
 	} {
 		s := serve(t, h)
-		if err := client.Stream(t.Context(), open(t, s.ca(), s.addr()), "/v1/x", func([]byte) error { return nil }); !errors.Is(err, fleet.ErrUnavailable) {
+		if err := client.Stream(t.Context(), open(t, s.ca(), s.addr()), "/v1/x",
+			func([]byte) error { return nil }); !errors.Is(err, fleet.ErrUnavailable) {
 			t.Errorf("%s: got %v, want unavailable", name, err)
 		}
 	}
@@ -65,7 +66,8 @@ func TestStream_Errors(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"status":403,"kind":"denied","detail":"no"}`)
 	})
-	if err := client.Stream(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil); !errors.Is(err, fleet.ErrDenied) {
+	if err := client.Stream(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil); !errors.Is(err,
+		fleet.ErrDenied) {
 		t.Errorf("got %v, want denied", err)
 	}
 }
@@ -132,19 +134,21 @@ func TestFollow_ResumesOnNextMember(t *testing.T) {
 	event := func(at, n int) string { return fmt.Sprintf("id: %d-n1:b1:%d\nevent: event\ndata: %d", at, n, n) }
 	var requests []string
 	first := serve(t, sendAndAbort(&requests, event(10, 1), event(20, 2), event(15, 3)))
-	second := serve(t, sendAndAbort(&requests, event(15, 3), event(16, 4), event(20, 2), event(30, 5), "event: gap\ndata: {\"kept_since\":\"x\"}", "event: resume\ndata: {\"reason\":\"member stops\"}"))
+	second := serve(t, sendAndAbort(&requests, event(15, 3), event(16, 4), event(20, 2), event(30, 5),
+		"event: gap\ndata: {\"kept_since\":\"x\"}", "event: resume\ndata: {\"reason\":\"member stops\"}"))
 	ca := slices.Concat(first.ca(), second.ca())
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got, errs []string
-	err := client.Follow(ctx, open(t, ca, first.addr(), second.addr()), "/v1/x", map[string][]string{"host": {"a"}}, func(err error) {
-		if errs = append(errs, err.Error()); len(errs) == 3 {
-			cancel()
-		}
-	}, func(data []byte) error {
-		got = append(got, string(data))
-		return nil
-	})
+	err := client.Follow(ctx, open(t, ca, first.addr(), second.addr()), "/v1/x", map[string][]string{"host": {"a"}},
+		func(err error) {
+			if errs = append(errs, err.Error()); len(errs) == 3 {
+				cancel()
+			}
+		}, func(data []byte) error {
+			got = append(got, string(data))
+			return nil
+		})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
@@ -168,11 +172,12 @@ func TestFollow_ResumesEmptyStream(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got []string
-	err := client.Follow(ctx, open(t, slices.Concat(first.ca(), second.ca()), first.addr(), second.addr()), "/v1/x", map[string][]string{"host": {"a"}}, nil, func(data []byte) error {
-		got = append(got, string(data))
-		cancel()
-		return nil
-	})
+	err := client.Follow(ctx, open(t, slices.Concat(first.ca(), second.ca()), first.addr(), second.addr()), "/v1/x",
+		map[string][]string{"host": {"a"}}, nil, func(data []byte) error {
+			got = append(got, string(data))
+			cancel()
+			return nil
+		})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
@@ -191,7 +196,8 @@ func TestFollow_RetriesRateLimit(t *testing.T) {
 	})
 	errStop := errors.New("enough")
 	other := serve(t, respond("id: 1-n1:b1:1\nevent: event\ndata: x\n\n"))
-	err := client.Follow(t.Context(), open(t, slices.Concat(full.ca(), other.ca()), full.addr(), other.addr()), "/v1/x", nil, nil, func([]byte) error { return errStop })
+	err := client.Follow(t.Context(), open(t, slices.Concat(full.ca(), other.ca()), full.addr(), other.addr()), "/v1/x",
+		nil, nil, func([]byte) error { return errStop })
 	if !errors.Is(err, errStop) || full.hits.Load() != 1 {
 		t.Errorf("got %v", err)
 	}
@@ -202,7 +208,8 @@ func TestFollow_StopsOnPermanentError(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"status":403,"kind":"denied","detail":"no"}`)
 	})
-	if err := client.Follow(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil, nil, nil); !errors.Is(err, fleet.ErrDenied) || denied.hits.Load() != 1 {
+	if err := client.Follow(t.Context(), open(t, denied.ca(), denied.addr()), "/v1/x", nil, nil, nil); !errors.Is(err,
+		fleet.ErrDenied) || denied.hits.Load() != 1 {
 		t.Errorf("got %v after %d requests", err, denied.hits.Load())
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -218,7 +225,8 @@ func TestFollow_StopsOnPermanentError(t *testing.T) {
 	}
 	errStop := errors.New("enough")
 	plain := serve(t, respond("data: x\n\n"))
-	if err := client.Follow(t.Context(), open(t, plain.ca(), plain.addr()), "/v1/x", nil, nil, func([]byte) error { return errStop }); !errors.Is(err, errStop) {
+	if err := client.Follow(t.Context(), open(t, plain.ca(), plain.addr()), "/v1/x", nil, nil,
+		func([]byte) error { return errStop }); !errors.Is(err, errStop) {
 		t.Errorf("got %v, want the callback's error", err)
 	}
 }

@@ -29,7 +29,9 @@ func (c *Client) download(ctx context.Context, path string, query url.Values, w 
 
 // upload posts size bytes from body and returns the response body. It uses the first address that accepts a
 // connection and never retries.
-func (c *Client) upload(ctx context.Context, path string, header map[string]string, body io.ReadSeeker, size int64) ([]byte, error) {
+func (c *Client) upload(
+	ctx context.Context, path string, header map[string]string, body io.ReadSeeker, size int64,
+) ([]byte, error) {
 	var last error
 	for i, addr := range c.addrs {
 		if _, err := body.Seek(0, io.SeekStart); err != nil {

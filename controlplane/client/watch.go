@@ -79,7 +79,9 @@ const (
 )
 
 // watch calls fn with the object at path, and again whenever it changes. See WatchOptions.
-func watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error, opts ...Option) error {
+func watch[T any](
+	ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error, opts ...Option,
+) error {
 	r := newRequest(http.MethodGet, path, query, nil, opts)
 	w := &watcher{client: *c, path: path, query: query, o: o}
 	w.o.Wait = min(cmp.Or(o.Wait, c.timeout/2), c.timeout/2)
@@ -129,7 +131,8 @@ func (w *watcher) next(ctx context.Context) ([]byte, error) {
 		case err == nil:
 			backoff.Reset()
 			continue
-		case !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) && !errors.Is(err, fleet.ErrRateLimited):
+		case !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) && !errors.Is(err,
+			fleet.ErrRateLimited):
 			return nil, err
 		}
 		if w.o.OnError != nil {

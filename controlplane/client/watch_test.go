@@ -66,13 +66,37 @@ func TestWatch_TracksIndex(t *testing.T) {
 		shown    []string
 		failures int
 	}{
-		"change reported":        {[]reply{{200, 5, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "9"}, []string{"1", "2"}, 0},
-		"unchanged body skipped": {[]reply{{200, 5, 1, `1`}, {200, 7, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "7", "9"}, []string{"1", "2"}, 0},
-		"lower index resets":     {[]reply{{200, 50, 1, `1`}, {200, 9, 1, `1`}, {200, 10, 1, `2`}}, []string{"0", "50", "0", "10"}, []string{"1", "2"}, 0},
-		"new incarnation resets": {[]reply{{200, 50, 1, `1`}, {200, 60, 2, `2`}, {200, 61, 2, `3`}}, []string{"0", "50", "0", "61"}, []string{"1", "2", "3"}, 0},
-		"missing index":          {[]reply{{200, 0, 0, `1`}, {200, 0, 0, `2`}}, []string{"0", "0", "0"}, []string{"1", "2"}, 0},
-		"failure keeps index":    {[]reply{{200, 5, 1, `1`}, {503, 0, 0, busy}, {503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "5", "5", "5", "6"}, []string{"1", "2"}, 2},
-		"initial failure":        {[]reply{{503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "0", "6"}, []string{"2"}, 1},
+		"change reported": {
+			[]reply{{200, 5, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "9"}, []string{"1", "2"}, 0,
+		},
+		"unchanged body skipped": {
+			[]reply{{200, 5, 1, `1`}, {200, 7, 1, `1`}, {200, 9, 1, `2`}},
+			[]string{"0", "5", "7", "9"},
+			[]string{"1", "2"},
+			0,
+		},
+		"lower index resets": {
+			[]reply{{200, 50, 1, `1`}, {200, 9, 1, `1`}, {200, 10, 1, `2`}},
+			[]string{"0", "50", "0", "10"},
+			[]string{"1", "2"},
+			0,
+		},
+		"new incarnation resets": {
+			[]reply{{200, 50, 1, `1`}, {200, 60, 2, `2`}, {200, 61, 2, `3`}},
+			[]string{"0", "50", "0", "61"},
+			[]string{"1", "2", "3"},
+			0,
+		},
+		"missing index": {
+			[]reply{{200, 0, 0, `1`}, {200, 0, 0, `2`}}, []string{"0", "0", "0"}, []string{"1", "2"}, 0,
+		},
+		"failure keeps index": {
+			[]reply{{200, 5, 1, `1`}, {503, 0, 0, busy}, {503, 0, 0, busy}, {200, 6, 1, `2`}},
+			[]string{"0", "5", "5", "5", "6"},
+			[]string{"1", "2"},
+			2,
+		},
+		"initial failure": {[]reply{{503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "0", "6"}, []string{"2"}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := &script{replies: tt.replies}
@@ -105,7 +129,9 @@ func TestWatch_FailsOverAndStops(t *testing.T) {
 	})
 	k := &script{replies: []reply{{200, 5, 1, `1`}}}
 	healthy := serve(t, k.ServeHTTP)
-	c := openWith(t, client.Options{Addrs: []string{busy.addr(), healthy.addr()}, CACert: append(busy.ca(), healthy.ca()...), Token: "t"})
+	c := openWith(t, client.Options{
+		Addrs: []string{busy.addr(), healthy.addr()}, CACert: append(busy.ca(), healthy.ca()...), Token: "t",
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	err := client.Watch(ctx, c, "/v1/x", nil, fastWatch, func(int) error {
 		cancel()

@@ -71,7 +71,8 @@ func Encode(h Header, b Body) ([]byte, error) {
 	}
 	out := binary.AppendUvarint([]byte{byte(b.Type().Format())}, uint64(b.Type()))
 	if out = append(out, p...); len(out) > MaxBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "command", "%s has %d bytes; the limit is %d", b.Type(), len(out), MaxBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "command", "%s has %d bytes; the limit is %d", b.Type(),
+			len(out), MaxBytes)
 	}
 	return out, nil
 }
@@ -91,7 +92,8 @@ func Decode(entry []byte) (Header, Body, error) {
 	n, size := binary.Uvarint(entry[1:])
 	d, ok := commands[Type(n)]
 	if size <= 0 || n > math.MaxUint16 || !ok {
-		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has the unknown command %d; %s", n, upgradeHint)
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has the unknown command %d; %s", n,
+			upgradeHint)
 	}
 	// Every member decodes every entry, so do it in one pass. The body is decoded into a typed pointer, which stays nil
 	// if the body is missing.

@@ -24,7 +24,10 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files (never after a release)")
 
-var equal = []cmp.Option{cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{}), cmpopts.EquateEmpty(), cmp.Comparer(func(a, b time.Time) bool { return a.Equal(b) })}
+var equal = []cmp.Option{
+	cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{}), cmpopts.EquateEmpty(),
+	cmp.Comparer(func(a, b time.Time) bool { return a.Equal(b) }),
+}
 
 func header() command.Header {
 	return command.Header{
@@ -74,7 +77,8 @@ func TestEncode_Golden(t *testing.T) {
 				t.Fatal(err, "(run the test with -update after adding a command)")
 			}
 			if !bytes.Equal(want, got) {
-				t.Errorf("encoding changed, which breaks existing logs and mixed-version clusters; add a new command instead:\n%s", cmp.Diff(string(want), string(got)))
+				t.Errorf("encoding changed, which breaks existing logs and mixed-version clusters; add a new command instead:\n%s",
+					cmp.Diff(string(want), string(got)))
 			}
 			h, decoded, err := command.Decode(want)
 			if err != nil {
@@ -143,20 +147,24 @@ func TestDecode_Invalid(t *testing.T) {
 		in      []byte
 		wantErr string
 	}{
-		"nothing":                  {nil, "format"},
-		"format byte only":         {[]byte{1}, "format"},
-		"unknown format":           {append([]byte{command.Format + 1}, good[1:]...), "older than the cluster"},
-		"command 0":                {entry(0, `{`+head+`,"body":{}}`), "unknown command 0"},
-		"unknown command":          {entry(command.Type(len(command.Types())+1), `{`+head+`,"body":{}}`), "upgrade it"},
-		"type overflows uint16":    {append(binary.AppendUvarint([]byte{1}, 1<<16+3), good[2:]...), "65539"},
-		"unterminated varint":      {append([]byte{1}, bytes.Repeat([]byte{0xff}, 12)...), "unknown command"},
-		"no payload":               {good[:2], "decode"},
-		"truncated payload":        {good[:len(good)-3], "decode"},
-		"trailing bytes":           {append(bytes.Clone(good), ' ', '0'), "after the value"},
-		"second JSON value":        {append(bytes.Clone(good), '{', '}'), "after the value"},
-		"unknown top-level field":  {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
-		"unknown header field":     {entry(command.TypeMemberRetire, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field"},
-		"unknown body field":       {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field"},
+		"nothing":                 {nil, "format"},
+		"format byte only":        {[]byte{1}, "format"},
+		"unknown format":          {append([]byte{command.Format + 1}, good[1:]...), "older than the cluster"},
+		"command 0":               {entry(0, `{`+head+`,"body":{}}`), "unknown command 0"},
+		"unknown command":         {entry(command.Type(len(command.Types())+1), `{`+head+`,"body":{}}`), "upgrade it"},
+		"type overflows uint16":   {append(binary.AppendUvarint([]byte{1}, 1<<16+3), good[2:]...), "65539"},
+		"unterminated varint":     {append([]byte{1}, bytes.Repeat([]byte{0xff}, 12)...), "unknown command"},
+		"no payload":              {good[:2], "decode"},
+		"truncated payload":       {good[:len(good)-3], "decode"},
+		"trailing bytes":          {append(bytes.Clone(good), ' ', '0'), "after the value"},
+		"second JSON value":       {append(bytes.Clone(good), '{', '}'), "after the value"},
+		"unknown top-level field": {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
+		"unknown header field": {
+			entry(command.TypeMemberRetire, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field",
+		},
+		"unknown body field": {
+			entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field",
+		},
 		"body of another command":  {entry(command.TypeNodesReport, `{`+head+`,"body":{"id":"m1"}}`), "unknown field"},
 		"wrong value type":         {entry(command.TypeMemberRetire, `{`+head+`,"body":{"id":7}}`), "decode member_retire"},
 		"no body":                  {entry(command.TypeMemberRetire, `{`+head+`}`), "decode member_retire"},
@@ -189,7 +197,8 @@ func TestEncode_TooLarge(t *testing.T) {
 func TestEncode_MarshalError(t *testing.T) {
 	h := header()
 	h.Time = time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC)
-	if _, err := command.Encode(h, command.MemberRetire{ID: "m1"}); err == nil || !strings.Contains(err.Error(), "encode member_retire") {
+	if _, err := command.Encode(h, command.MemberRetire{ID: "m1"}); err == nil ||
+		!strings.Contains(err.Error(), "encode member_retire") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -255,7 +264,9 @@ func TestEncode_IdempotencyKey(t *testing.T) {
 	if err != nil || bytes.Contains(plain, []byte("idempotency")) {
 		t.Fatalf("%v: %s", err, plain)
 	}
-	h.Idempotency = &command.IdempotencyKey{Caller: "token/tok-1", Key: "k", Request: "sum", Expires: time.Date(2026, 11, 6, 1, 2, 3, 0, time.UTC)}
+	h.Idempotency = &command.IdempotencyKey{
+		Caller: "token/tok-1", Key: "k", Request: "sum", Expires: time.Date(2026, 11, 6, 1, 2, 3, 0, time.UTC),
+	}
 	got, err := command.Encode(h, command.MemberRetire{ID: "m1"})
 	if err != nil {
 		t.Fatal(err)

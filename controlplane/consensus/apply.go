@@ -29,7 +29,8 @@ const enqueueTimeout = 10 * time.Second
 // Other errors are fleet.ErrTimeout when ctx's deadline passes and fleet.ErrTooLarge. See also ErrOutcomeUnknown.
 func (n *Node) Apply(ctx context.Context, cmd []byte) (result any, index uint64, err error) {
 	if len(cmd) > MaxCommandBytes {
-		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "command", "command of %d bytes exceeds the limit of %d: split it or store the content as a blob", len(cmd), MaxCommandBytes)
+		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "command",
+			"command of %d bytes exceeds the limit of %d: split it or store the content as a blob", len(cmd), MaxCommandBytes)
 	}
 	var f raft.ApplyFuture
 	err = n.propose(ctx, func() raft.Future {
@@ -226,7 +227,8 @@ func (n *Node) translateError(op string, err error) error {
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("%s: %w", op, err)
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return fmt.Errorf("%s: %w: %w: member %s is not the leader, %s", op, fleet.ErrUnavailable, fleet.ErrNotLeader, n.member, n.leaderHint())
+		return fmt.Errorf("%s: %w: %w: member %s is not the leader, %s", op, fleet.ErrUnavailable, fleet.ErrNotLeader,
+			n.member, n.leaderHint())
 	case errors.Is(err, raft.ErrRaftShutdown):
 		return fmt.Errorf("%s: %w", op, errClosed)
 	case errors.Is(err, raft.ErrEnqueueTimeout):

@@ -86,7 +86,8 @@ func (p *autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 		id := raft.ServerID(k.ID)
 		s := &autopilot.Server{
 			ID: id, Name: string(k.ID), Address: raft.ServerAddress(k.Address), NodeStatus: autopilot.NodeAlive,
-			RaftVersion: int(raft.ProtocolVersionMax), IsLeader: k.ID == p.n.member && p.n.IsLeader(), NodeType: autopilot.NodeVoter,
+			RaftVersion: int(raft.ProtocolVersionMax), IsLeader: k.ID == p.n.member && p.n.IsLeader(),
+			NodeType: autopilot.NodeVoter,
 		}
 		if k.Nonvoter {
 			s.NodeType = nodeNonvoter
@@ -116,7 +117,9 @@ func (p *autopilotDelegate) unreachableFor(id raft.ServerID) time.Duration {
 
 // FetchServerStats implements autopilot.ApplicationIntegration. A member that does not respond is reported as unhealthy
 // immediately, regardless of its earlier stats.
-func (p *autopilotDelegate) FetchServerStats(ctx context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
+func (p *autopilotDelegate) FetchServerStats(
+	ctx context.Context, servers map[raft.ServerID]*autopilot.Server,
+) map[raft.ServerID]*autopilot.ServerStats {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), statsTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -146,7 +149,9 @@ func (p *autopilotDelegate) fetchStats(ctx context.Context, id raft.ServerID) *a
 	p.mu.Lock()
 	p.lastSeen[id] = time.Now()
 	p.mu.Unlock()
-	return &autopilot.ServerStats{LastContact: max(0, time.Since(s.LastContact)), LastTerm: s.LastTerm, LastIndex: s.LastIndex}
+	return &autopilot.ServerStats{
+		LastContact: max(0, time.Since(s.LastContact)), LastTerm: s.LastTerm, LastIndex: s.LastIndex,
+	}
 }
 
 // RemoveFailedServer implements autopilot.ApplicationIntegration.
@@ -196,7 +201,9 @@ func (p *promoter) CalculatePromotionsAndDemotions(c *autopilot.Config, s *autop
 
 // FilterFailedServerRemovals implements autopilot.Promoter. It retains servers that are missing from the state. They
 // are joining or leaving, and the leader completes those operations.
-func (*promoter) FilterFailedServerRemovals(_ *autopilot.Config, _ *autopilot.State, failed *autopilot.FailedServers) *autopilot.FailedServers {
+func (*promoter) FilterFailedServerRemovals(
+	_ *autopilot.Config, _ *autopilot.State, failed *autopilot.FailedServers,
+) *autopilot.FailedServers {
 	failed.StaleVoters, failed.StaleNonVoters = nil, nil
 	return failed
 }

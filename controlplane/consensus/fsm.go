@@ -163,7 +163,8 @@ func (f *trackedFSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	f.growth.reset()
 	return throttledSnapshot{s, &snapshotThrottle{
-		closing: f.closing, urgent: func() bool { return f.growth.entriesAtLimit() > 0 }, replaced: func() bool { return f.restoreCount() != restores },
+		closing: f.closing, urgent: func() bool { return f.growth.entriesAtLimit() > 0 },
+		replaced: func() bool { return f.restoreCount() != restores },
 	}}, nil
 }
 

@@ -169,8 +169,9 @@ func (n *Node) awaitBarrier(run context.Context) (bool, error) {
 		case !errors.Is(err, fleet.ErrNotLeader) || !n.IsLeader():
 			start = time.Now() // not caused by a stuck transfer
 		case time.Since(start) > stuckTransferTimeout:
-			return false, fmt.Errorf("member %s is the leader, but Raft has rejected all proposals for %s after an interrupted leadership "+
-				"transfer: restart the process", n.member, stuckTransferTimeout)
+			return false,
+				fmt.Errorf("member %s is the leader, but Raft has rejected all proposals for %s after an interrupted leadership "+
+					"transfer: restart the process", n.member, stuckTransferTimeout)
 		}
 		select {
 		case <-run.Done():

@@ -211,7 +211,8 @@ func TestApply_HonorsDeadline(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		_, _, err := b.nodes[0].Apply(ctx, []byte("x"))
-		if !errors.Is(err, fleet.ErrTimeout) || !errors.Is(err, consensus.ErrOutcomeUnknown) || time.Since(start) != 10*time.Millisecond {
+		if !errors.Is(err, fleet.ErrTimeout) || !errors.Is(err, consensus.ErrOutcomeUnknown) ||
+			time.Since(start) != 10*time.Millisecond {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		if _, err := b.nodes[0].ReadIndex(ctx); !errors.Is(err, fleet.ErrTimeout) {
@@ -311,7 +312,8 @@ func TestPreVote_RejoiningMemberKeepsLeader(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if partitioned := b.nodes[2].Stats(); partitioned.State != "candidate" || partitioned.Term != before.Term {
-			t.Errorf("partitioned member is a %s in term %d, want a candidate in term %d", partitioned.State, partitioned.Term, before.Term)
+			t.Errorf("partitioned member is a %s in term %d, want a candidate in term %d", partitioned.State,
+				partitioned.Term, before.Term)
 		}
 		// This write makes the partitioned member's log too stale to win a vote.
 		if _, _, err := b.nodes[0].Apply(t.Context(), []byte("meanwhile")); err != nil {
@@ -321,7 +323,8 @@ func TestPreVote_RejoiningMemberKeepsLeader(t *testing.T) {
 		settle()
 		for i, n := range b.nodes {
 			if s := n.Stats(); s.Term != before.Term || s.Leader != "m1" || !b.fsms[i].contains("meanwhile")() {
-				t.Errorf("m%d: term = %d, want %d; leader = %q; commands = %v", i+1, s.Term, before.Term, s.Leader, b.fsms[i].all())
+				t.Errorf("m%d: term = %d, want %d; leader = %q; commands = %v", i+1, s.Term, before.Term, s.Leader,
+					b.fsms[i].all())
 			}
 		}
 	})
@@ -334,7 +337,9 @@ type hangingTransport struct {
 }
 
 // TimeoutNow implements raft.Transport.
-func (h hangingTransport) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse) error {
+func (h hangingTransport) TimeoutNow(
+	raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse,
+) error {
 	<-h.unblock
 	return errors.New("no response")
 }
@@ -397,7 +402,8 @@ func TestStats_LastContactOfPartitionedLeader(t *testing.T) {
 		for range 3 { // failed elections must not advance LastContact
 			settle()
 			s := b.nodes[0].Stats()
-			if since := s.LastContact.Sub(cut); s.State == "leader" || s.LastContact.IsZero() || since < 0 || since > time.Second {
+			if since := s.LastContact.Sub(cut); s.State == "leader" || s.LastContact.IsZero() || since < 0 ||
+				since > time.Second {
 				t.Errorf("%s after the partition: %+v", time.Since(cut), s)
 			}
 		}

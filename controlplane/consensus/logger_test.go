@@ -18,12 +18,13 @@ import (
 
 func TestLogger_MapsLevelsAndFields(t *testing.T) {
 	var out bytes.Buffer
-	handler := slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key == slog.TimeKey {
-			return slog.Attr{}
-		}
-		return a
-	}})
+	handler := slog.NewTextHandler(&out,
+		&slog.HandlerOptions{Level: slog.LevelInfo, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+			if a.Key == slog.TimeKey {
+				return slog.Attr{}
+			}
+			return a
+		}})
 	l := consensus.NewLogger(slog.New(handler)).Named("snapshot").With("last-index", 7)
 	l.Debug("chatter")
 	l.Info("entering leader state")
@@ -51,7 +52,9 @@ func TestFSM_HaltsOnUndecodableEntry(t *testing.T) {
 		if !errors.As(err, &exit) {
 			t.Fatalf("the process did not fail: %v\n%s", err, out)
 		}
-		for _, want := range []string{"failed to apply a committed entry, halting this member", "index=", "term=", "panic: command of unknown type"} {
+		for _, want := range []string{
+			"failed to apply a committed entry, halting this member", "index=", "term=", "panic: command of unknown type",
+		} {
 			if !strings.Contains(string(out), want) {
 				t.Errorf("no %q in\n%s", want, out)
 			}

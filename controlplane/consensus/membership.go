@@ -69,7 +69,8 @@ func (n *Node) addServer(ctx context.Context, id fleet.MemberID, addr string, su
 		case s.ID == id && s.Address == addr && (s.Suffrage == suffrage || suffrage == Nonvoter):
 			return n.confirmCommitted(ctx, "add member")
 		case s.ID != id && s.Address == addr:
-			return fleet.NewError(fleet.ErrConflict, "address", "address %s belongs to member %s: remove that member first or use another address", addr, s.ID)
+			return fleet.NewError(fleet.ErrConflict, "address",
+				"address %s belongs to member %s: remove that member first or use another address", addr, s.ID)
 		}
 	}
 	return n.changeConfiguration(ctx, "add member", func() raft.Future {
@@ -100,7 +101,8 @@ func (n *Node) Remove(ctx context.Context, id fleet.MemberID) error {
 		return n.confirmCommitted(ctx, "remove member")
 	}
 	if voters == 0 {
-		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another voter before removing it", id)
+		return fleet.NewError(fleet.ErrConflict, "member",
+			"member %s is the last voter: add another voter before removing it", id)
 	}
 	if id == n.member {
 		return n.stepDownForRemoval(ctx)

@@ -126,7 +126,10 @@ func open(o Options, p backend) (*Node, error) {
 	closing := make(chan struct{})
 	n := &Node{
 		member: o.Member, log: tel.Logger, logs: cached, backend: p,
-		fsm:       &trackedFSM{fsm: o.FSM, log: tel.Logger, observe: applySeconds(tel), mark: p.applied, growth: newLogGrowth(o.SnapshotBytes), closing: closing},
+		fsm: &trackedFSM{
+			fsm: o.FSM, log: tel.Logger, observe: applySeconds(tel), mark: p.applied,
+			growth: newLogGrowth(o.SnapshotBytes), closing: closing,
+		},
 		advertise: p.transport.LocalAddr(),
 		closing:   closing,
 	}
@@ -170,7 +173,8 @@ func (n *Node) Bootstrap() error {
 		ID: raft.ServerID(n.member), Address: n.advertise, Suffrage: raft.Voter,
 	}}}).Error()
 	if errors.Is(err, raft.ErrCantBootstrap) {
-		return fleet.NewError(fleet.ErrConflict, "dir", "member %s already belongs to a cluster: bootstrap requires an empty directory", n.member)
+		return fleet.NewError(fleet.ErrConflict, "dir",
+			"member %s already belongs to a cluster: bootstrap requires an empty directory", n.member)
 	}
 	if err != nil {
 		return fmt.Errorf("bootstrap: %w", err)

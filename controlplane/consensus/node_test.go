@@ -184,10 +184,22 @@ func TestMembership_Idempotent(t *testing.T) {
 	}{
 		{"remove", func() error { return leader.Remove(ctx, "m3") }, want},
 		{"remove again", func() error { return leader.Remove(ctx, "m3") }, want},
-		{"add nonvoter", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Nonvoter))},
-		{"promote", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
-		{"promote again", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
-		{"AddNonvoter does not demote", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
+		{
+			"add nonvoter", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) },
+			append(want[:2:2], server(ms[2], consensus.Nonvoter)),
+		},
+		{
+			"promote", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) },
+			append(want[:2:2], server(ms[2], consensus.Voter)),
+		},
+		{
+			"promote again", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) },
+			append(want[:2:2], server(ms[2], consensus.Voter)),
+		},
+		{
+			"AddNonvoter does not demote", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) },
+			append(want[:2:2], server(ms[2], consensus.Voter)),
+		},
 	}
 	for _, step := range steps {
 		if err := step.do(); err != nil {
@@ -231,7 +243,8 @@ func TestApply_RejectsOversizedAndCanceled(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, _, err := ms[0].Apply(ctx, []byte("x")); !errors.Is(err, context.Canceled) || errors.Is(err, consensus.ErrOutcomeUnknown) {
+	if _, _, err := ms[0].Apply(ctx, []byte("x")); !errors.Is(err, context.Canceled) ||
+		errors.Is(err, consensus.ErrOutcomeUnknown) {
 		t.Errorf("Apply() with a canceled context = %v, want context.Canceled", err)
 	}
 	if ms[0].fsm.contains("x")() {
@@ -242,7 +255,8 @@ func TestApply_RejectsOversizedAndCanceled(t *testing.T) {
 func TestStatsAndMetrics(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	s := ms[0].Stats()
-	if s.State != "leader" || s.Leader != "m1" || s.Term == 0 || s.Applied == 0 || s.LastIndex < s.Commit || !s.LastContact.IsZero() {
+	if s.State != "leader" || s.Leader != "m1" || s.Term == 0 || s.Applied == 0 || s.LastIndex < s.Commit ||
+		!s.LastContact.IsZero() {
 		t.Errorf("%+v", s)
 	}
 	s = ms[1].Stats()
@@ -250,7 +264,10 @@ func TestStatsAndMetrics(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	metrics := scrape(t, ms[0].tel)
-	for _, want := range []string{"edgefleet_raft_is_leader 1", "edgefleet_raft_peers 3", "edgefleet_raft_apply_seconds_count 1", "edgefleet_raft_applied_index "} {
+	for _, want := range []string{
+		"edgefleet_raft_is_leader 1", "edgefleet_raft_peers 3", "edgefleet_raft_apply_seconds_count 1",
+		"edgefleet_raft_applied_index ",
+	} {
 		if !metrics(want) {
 			t.Errorf("no %q in the metrics", want)
 		}

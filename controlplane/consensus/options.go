@@ -106,7 +106,9 @@ func (o Options) validate() error {
 	case o.SnapshotBytes < 0:
 		return fleet.Invalid("snapshot_bytes", "size must not be negative, got %d", o.SnapshotBytes)
 	case o.ElectionTimeout < o.HeartbeatTimeout:
-		return fleet.Invalid("election_timeout", "election timeout %v is shorter than heartbeat timeout %v: increase the election timeout", o.ElectionTimeout, o.HeartbeatTimeout)
+		return fleet.Invalid("election_timeout",
+			"election timeout %v is shorter than heartbeat timeout %v: increase the election timeout",
+			o.ElectionTimeout, o.HeartbeatTimeout)
 	}
 	return nil
 }

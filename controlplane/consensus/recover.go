@@ -80,7 +80,9 @@ func Recover(o Options, r Recovery) (out Recovered, err error) {
 func configurationOf(servers []Server) raft.Configuration {
 	var c raft.Configuration
 	for _, s := range servers {
-		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Address), Suffrage: raft.Voter})
+		c.Servers = append(c.Servers, raft.Server{
+			ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Address), Suffrage: raft.Voter,
+		})
 	}
 	return c
 }
@@ -95,7 +97,8 @@ func (d *disk) requireEmpty(o Options, r Recovery) (Recovered, error) {
 		return Recovered{}, fmt.Errorf("read last log index: %w", err)
 	}
 	if len(metas) > 0 || last > 0 {
-		return Recovered{}, fleet.NewError(fleet.ErrConflict, "dir", "%s already contains a Raft log: use an empty directory", o.Dir)
+		return Recovered{}, fleet.NewError(fleet.ErrConflict, "dir",
+			"%s already contains a Raft log: use an empty directory", o.Dir)
 	}
 	return Recovered{Index: r.Index, Term: r.Term}, nil
 }
@@ -135,7 +138,8 @@ func (d *disk) replay(o Options) (Recovered, error) {
 		out.Index, out.Term = l.Index, l.Term
 	}
 	if out.Index == 0 {
-		return out, fleet.NewError(fleet.ErrNotFound, "dir", "%s contains no Raft log to recover: restore the cluster with 'controlplane init --from-snapshot'", o.Dir)
+		return out, fleet.NewError(fleet.ErrNotFound, "dir",
+			"%s contains no Raft log to recover: restore the cluster with 'controlplane init --from-snapshot'", o.Dir)
 	}
 	return out, nil
 }

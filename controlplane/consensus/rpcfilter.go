@@ -158,7 +158,8 @@ func (n *Node) hasEntry(index, term uint64) bool {
 func (n *Node) rewriteAppendEntries(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	out := *req
 	out.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
-	if req.PrevLogEntry == 0 || req.PrevLogEntry == n.raft.LastIndex() || n.logs.GetLog(req.PrevLogEntry, &raft.Log{}) == nil {
+	if req.PrevLogEntry == 0 || req.PrevLogEntry == n.raft.LastIndex() ||
+		n.logs.GetLog(req.PrevLogEntry, &raft.Log{}) == nil {
 		return &out
 	}
 	snapshot := n.snapshotIndex()

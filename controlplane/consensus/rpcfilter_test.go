@@ -40,11 +40,14 @@ func TestRPCFilter_IgnoresLateSnapshot(t *testing.T) {
 		}
 		req := &raft.InstallSnapshotRequest{
 			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("m1"), Addr: []byte(leader)},
-			SnapshotVersion: raft.SnapshotVersionMax, Term: before.Term, Leader: []byte(leader), LastLogIndex: before.LastIndex - 10, LastLogTerm: before.Term,
-			Configuration: raft.EncodeConfiguration(raft.Configuration{Servers: servers}), ConfigurationIndex: 1, Size: int64(len(data)),
+			SnapshotVersion: raft.SnapshotVersionMax, Term: before.Term, Leader: []byte(leader),
+			LastLogIndex: before.LastIndex - 10, LastLogTerm: before.Term,
+			Configuration: raft.EncodeConfiguration(raft.Configuration{Servers: servers}), ConfigurationIndex: 1,
+			Size: int64(len(data)),
 		}
 		// The leader would never read this response.
-		_ = old.InstallSnapshot("m2", b.transports[1].LocalAddr(), req, &raft.InstallSnapshotResponse{}, bytes.NewReader(data))
+		_ = old.InstallSnapshot("m2", b.transports[1].LocalAddr(), req, &raft.InstallSnapshotResponse{},
+			bytes.NewReader(data))
 		settle()
 
 		if after := b.nodes[1].Stats(); after.LastIndex < before.LastIndex {
@@ -75,7 +78,9 @@ func newIsolatedMember(t *testing.T) *isolatedMember {
 	_, l.m1 = raft.NewInmemTransport("")
 	l.m1.Connect(transport.LocalAddr(), transport)
 	var err error
-	if l.node, err = consensus.OpenInMemory(consensus.Options{Member: "m2", FSM: l.fsm, Telemetry: observability.Discard()}, transport); err != nil {
+	if l.node, err = consensus.OpenInMemory(consensus.Options{
+		Member: "m2", FSM: l.fsm, Telemetry: observability.Discard(),
+	}, transport); err != nil {
 		t.Fatal(err)
 	}
 	l.addr = transport.LocalAddr()
@@ -98,8 +103,10 @@ func (l *isolatedMember) snapshot(t *testing.T, index uint64, commands string) {
 	t.Helper()
 	servers := []raft.Server{{ID: "m1", Address: "m1"}, {ID: "m2", Address: l.addr}}
 	req := &raft.InstallSnapshotRequest{
-		RPCHeader: l.header("m1"), SnapshotVersion: raft.SnapshotVersionMax, Term: leaderTerm, Leader: []byte("m1"), LastLogIndex: index, LastLogTerm: leaderTerm,
-		Configuration: raft.EncodeConfiguration(raft.Configuration{Servers: servers}), ConfigurationIndex: 1, Size: int64(len(commands)),
+		RPCHeader: l.header("m1"), SnapshotVersion: raft.SnapshotVersionMax, Term: leaderTerm, Leader: []byte("m1"),
+		LastLogIndex: index, LastLogTerm: leaderTerm,
+		Configuration: raft.EncodeConfiguration(raft.Configuration{Servers: servers}), ConfigurationIndex: 1,
+		Size: int64(len(commands)),
 	}
 	var res raft.InstallSnapshotResponse
 	if err := l.m1.InstallSnapshot("m2", l.addr, req, &res, strings.NewReader(commands)); err != nil || !res.Success {
@@ -111,10 +118,13 @@ func (l *isolatedMember) snapshot(t *testing.T, index uint64, commands string) {
 func (l *isolatedMember) entries(t *testing.T, first, last, commit uint64) bool {
 	t.Helper()
 	req := &raft.AppendEntriesRequest{
-		RPCHeader: l.header("m1"), Term: leaderTerm, Leader: []byte("m1"), PrevLogEntry: first - 1, PrevLogTerm: leaderTerm, LeaderCommitIndex: commit,
+		RPCHeader: l.header("m1"), Term: leaderTerm, Leader: []byte("m1"), PrevLogEntry: first - 1,
+		PrevLogTerm: leaderTerm, LeaderCommitIndex: commit,
 	}
 	for i := first; i <= last; i++ {
-		req.Entries = append(req.Entries, &raft.Log{Index: i, Term: leaderTerm, Type: raft.LogCommand, Data: fmt.Appendf(nil, "c%d", i)})
+		req.Entries = append(req.Entries, &raft.Log{
+			Index: i, Term: leaderTerm, Type: raft.LogCommand, Data: fmt.Appendf(nil, "c%d", i),
+		})
 	}
 	var res raft.AppendEntriesResponse
 	if err := l.m1.AppendEntries("m2", l.addr, req, &res); err != nil {
@@ -128,7 +138,9 @@ func (l *isolatedMember) entries(t *testing.T, first, last, commit uint64) bool 
 func (l *isolatedMember) votes(t *testing.T, candidate string, term, lastIndex, lastTerm uint64) bool {
 	t.Helper()
 	var before raft.RequestPreVoteResponse
-	preVote := &raft.RequestPreVoteRequest{RPCHeader: l.header(candidate), Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm}
+	preVote := &raft.RequestPreVoteRequest{
+		RPCHeader: l.header(candidate), Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm,
+	}
 	if err := l.m1.RequestPreVote("m2", l.addr, preVote, &before); err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +148,9 @@ func (l *isolatedMember) votes(t *testing.T, candidate string, term, lastIndex, 
 		return false
 	}
 	var res raft.RequestVoteResponse
-	vote := &raft.RequestVoteRequest{RPCHeader: l.header(candidate), Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm}
+	vote := &raft.RequestVoteRequest{
+		RPCHeader: l.header(candidate), Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm,
+	}
 	if err := l.m1.RequestVote("m2", l.addr, vote, &res); err != nil {
 		t.Fatal(err)
 	}

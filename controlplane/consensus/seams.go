@@ -54,8 +54,9 @@ func openOnDisk(o Options, s Seams) (*Node, error) {
 	transport, disconnect := newNetworkTransport(s.Stream, log)
 	stable := &stableStore{StableStore: d.wal}
 	n, err := open(o, backend{
-		logs: d.wal, stable: stable, snapshots: d.snaps, transport: transport, mark: d.mark, applied: d.applied, appliedIndex: d.appliedIndex,
-		disconnect: disconnect, release: func() error { stable.close(); return d.close() },
+		logs: d.wal, stable: stable, snapshots: d.snaps, transport: transport, mark: d.mark, applied: d.applied,
+		appliedIndex: d.appliedIndex,
+		disconnect:   disconnect, release: func() error { stable.close(); return d.close() },
 	})
 	if err != nil {
 		return nil, errors.Join(err, disconnect(), d.close())

@@ -144,7 +144,9 @@ type checksummedSnapshots struct {
 }
 
 // Create implements raft.SnapshotStore.
-func (s checksummedSnapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s checksummedSnapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	sink, err := s.FileSnapshotStore.Create(v, index, term, c, configIndex, t)
 	if err != nil {
 		return nil, err

@@ -51,7 +51,8 @@ func TestSnapshot_Throttling(t *testing.T) {
 		aborted          bool
 	}{
 		"runs at a 25% duty cycle": {
-			during: func(*testing.T, *consensus.Node, *raft.InmemTransport) {}, minTime: 4*work - 4*time.Millisecond, maxTime: 4*work + lastChunk,
+			during: func(*testing.T, *consensus.Node, *raft.InmemTransport) {}, minTime: 4*work - 4*time.Millisecond,
+			maxTime: 4*work + lastChunk,
 		},
 		"unthrottled when the log reaches the limit again": {
 			during: func(t *testing.T, n *consensus.Node, _ *raft.InmemTransport) {
@@ -120,8 +121,11 @@ func sendSnapshot(n *consensus.Node, to *raft.InmemTransport) {
 	data, stats := []byte(`["x","y"]`), n.Stats()
 	req := &raft.InstallSnapshotRequest{
 		RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("m2"), Addr: []byte(addr)},
-		SnapshotVersion: raft.SnapshotVersionMax, Term: stats.Term + 1, Leader: []byte(addr), LastLogIndex: stats.LastIndex + 10, LastLogTerm: stats.Term + 1,
-		Configuration:      raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "m1", Address: to.LocalAddr()}, {ID: "m2", Address: addr}}}),
+		SnapshotVersion: raft.SnapshotVersionMax, Term: stats.Term + 1, Leader: []byte(addr),
+		LastLogIndex: stats.LastIndex + 10, LastLogTerm: stats.Term + 1,
+		Configuration: raft.EncodeConfiguration(raft.Configuration{
+			Servers: []raft.Server{{ID: "m1", Address: to.LocalAddr()}, {ID: "m2", Address: addr}},
+		}),
 		ConfigurationIndex: 1, Size: int64(len(data)),
 	}
 	// Only the effect on the local snapshot matters.

@@ -32,7 +32,8 @@ type Stats struct {
 // Stats returns the member's Raft state. It does not block for long and may be called after Close.
 func (n *Node) Stats() Stats {
 	s := Stats{
-		Term: n.raft.CurrentTerm(), LastIndex: n.raft.LastIndex(), Commit: n.raft.CommitIndex(), Applied: n.raft.AppliedIndex(),
+		Term: n.raft.CurrentTerm(), LastIndex: n.raft.LastIndex(), Commit: n.raft.CommitIndex(),
+		Applied: n.raft.AppliedIndex(),
 	}
 	state := n.raft.State()
 	s.State = stateNames[state]

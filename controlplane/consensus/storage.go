@@ -85,7 +85,8 @@ func lockDir(dir string) (*os.File, error) {
 	}
 	switch err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 	case errors.Is(err, syscall.EWOULDBLOCK):
-		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "%s is in use by another process: stop that controlplane or use another data directory", dir), f.Close())
+		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir",
+			"%s is in use by another process: stop that controlplane or use another data directory", dir), f.Close())
 	case err != nil:
 		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), f.Close())
 	}
@@ -105,7 +106,8 @@ func openWAL(dir string, meta *metadb.BoltMetaDB, segmentBytes int, log hclog.Lo
 	if err := finishRotation(dir, segments); err != nil {
 		return nil, err
 	}
-	return wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(segments), wal.WithSegmentSize(segmentBytes), wal.WithLogger(log.Named("wal")))
+	return wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(segments), wal.WithSegmentSize(segmentBytes),
+		wal.WithLogger(log.Named("wal")))
 }
 
 // check reads every entry and the newest snapshot. It also verifies that the log reaches the watermark and that there
@@ -170,13 +172,17 @@ func (d *disk) checkSnapshot(o Options) (uint64, error) {
 
 // corrupt returns a fleet.ErrCorrupt with instructions to rejoin and recover the data from the other members.
 func (o Options) corrupt(format string, args ...any) error {
-	return fleet.NewError(fleet.ErrCorrupt, "dir", "write-ahead log of member %[1]s is corrupt (%[2]s): move %[3]s aside and rejoin: fleetctl cluster remove %[1]s; controlplane join",
+	return fleet.NewError(fleet.ErrCorrupt, "dir",
+		"write-ahead log of member %[1]s is corrupt (%[2]s): move %[3]s aside and rejoin: fleetctl cluster remove "+
+			"%[1]s; controlplane join",
 		o.Member, fmt.Sprintf(format, args...), o.Dir)
 }
 
 // corruptUnlessSystem reports err as corruption unless it is a permission, disk space or resource error.
 func (o Options) corruptUnlessSystem(err error) error {
-	for _, system := range []error{fs.ErrPermission, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
+	for _, system := range []error{
+		fs.ErrPermission, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM,
+	} {
 		if errors.Is(err, system) {
 			return fmt.Errorf("open write-ahead log of member %s in %s: %w", o.Member, o.Dir, err)
 		}

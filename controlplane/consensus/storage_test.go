@@ -137,7 +137,8 @@ func TestOpen_RejectsCorruptLog(t *testing.T) {
 				if !errors.Is(err, fleet.ErrCorrupt) {
 					t.Fatalf("Open() = %v, want ErrCorrupt", err)
 				}
-				mustContain(t, err, test.wantErr, "write-ahead log of member m1 is corrupt", "move "+o.Dir+" aside and rejoin", "fleetctl cluster remove m1")
+				mustContain(t, err, test.wantErr, "write-ahead log of member m1 is corrupt",
+					"move "+o.Dir+" aside and rejoin", "fleetctl cluster remove m1")
 			}
 		})
 	}

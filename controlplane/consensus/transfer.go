@@ -69,18 +69,23 @@ func (n *Node) transferTargets(to fleet.MemberID) (reached []raft.Server, all bo
 		case s.Suffrage == raft.Voter:
 			others = append(others, s)
 		case to != "":
-			return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s is a nonvoter and cannot be the leader: choose a voter", to)
+			return nil, false, fleet.NewError(fleet.ErrConflict, "member",
+				"member %s is a nonvoter and cannot be the leader: choose a voter", to)
 		}
 	}
 	switch {
 	case len(others) > 0:
 	case to != "":
-		return nil, false, fleet.NewError(fleet.ErrNotFound, "member", "member %s does not exist: list the members with 'fleetctl cluster members'", to)
+		return nil, false, fleet.NewError(fleet.ErrNotFound, "member",
+			"member %s does not exist: list the members with 'fleetctl cluster members'", to)
 	default:
-		return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s is the only voter: add another voter before transferring leadership", n.member)
+		return nil, false, fleet.NewError(fleet.ErrConflict, "member",
+			"member %s is the only voter: add another voter before transferring leadership", n.member)
 	}
 	if reached = n.reachable(others); len(reached) == 0 {
-		return nil, false, fleet.NewError(fleet.ErrUnavailable, "member", "no transfer target is reachable on its Raft port: check that the members are running and that the firewall allows the port")
+		return nil, false, fleet.NewError(fleet.ErrUnavailable, "member",
+			"no transfer target is reachable on its Raft port: check that the members are running and that the "+
+				"firewall allows the port")
 	}
 	return reached, len(reached) == len(others), nil
 }
@@ -157,7 +162,8 @@ func (g *proposalGate) closeAndDrain(ctx context.Context, closing <-chan struct{
 	g.mu.Lock()
 	if g.reopened != nil {
 		g.mu.Unlock()
-		return fleet.NewError(fleet.ErrConflict, "member", "a leadership transfer is already in progress: see 'fleetctl cluster status'")
+		return fleet.NewError(fleet.ErrConflict, "member",
+			"a leadership transfer is already in progress: see 'fleetctl cluster status'")
 	}
 	g.reopened = make(chan struct{})
 	if g.inFlight == 0 {

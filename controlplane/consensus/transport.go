@@ -60,7 +60,8 @@ func (a advertisedAddr) String() string { return string(a) }
 func listen(o Options, onReject func()) (*streamLayer, error) {
 	l, err := net.Listen("tcp", o.Bind)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, fleet.NewError(fleet.ErrConflict, "raft_listen", "raft_listen: address %s is in use by another process: stop it or change raft_listen", o.Bind)
+		return nil, fleet.NewError(fleet.ErrConflict, "raft_listen",
+			"raft_listen: address %s is in use by another process: stop it or change raft_listen", o.Bind)
 	}
 	if err != nil {
 		return nil, fleet.Invalid("bind", "listen for members on %s: %v", o.Bind, err)
@@ -73,7 +74,8 @@ func listen(o Options, onReject func()) (*streamLayer, error) {
 	}
 	if s.advertise == "" {
 		if ip := l.Addr().(*net.TCPAddr).IP; ip.IsUnspecified() {
-			return nil, errors.Join(fleet.Invalid("advertise", "an advertise address is required when listening on all interfaces (%s)", o.Bind), l.Close())
+			return nil, errors.Join(fleet.Invalid("advertise",
+				"an advertise address is required when listening on all interfaces (%s)", o.Bind), l.Close())
 		}
 		s.advertise = advertisedAddr(l.Addr().String())
 	}
@@ -131,7 +133,8 @@ func (s *streamLayer) reject(from net.Addr, err error) {
 	}
 	s.mu.Unlock()
 	if !quiet {
-		s.log.WarnContext(context.Background(), "rejected unauthenticated raft connection", "remote", from.String(), "err", err)
+		s.log.WarnContext(context.Background(), "rejected unauthenticated raft connection", "remote",
+			from.String(), "err", err)
 	}
 }
 

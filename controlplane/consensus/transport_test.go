@@ -68,7 +68,9 @@ func TestStream_AcceptsOnlyMembers(t *testing.T) {
 	as := func(src *mtls.Source) *tls.Config {
 		c := &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}
 		if src != nil {
-			c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return src.Certificate(), nil }
+			c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return src.Certificate(), nil
+			}
 		}
 		return c
 	}
@@ -152,13 +154,22 @@ func TestOpen_RejectsInvalidOptions(t *testing.T) {
 	}{
 		{"missing member ID", func() { good.Member = "" }, fleet.ErrInvalid, "member"},
 		{"missing directory", func() { good.Dir = "" }, fleet.ErrInvalid, "directory"},
-		{"no client authentication", func() { good.ServerTLS = &tls.Config{MinVersion: tls.VersionTLS13} }, fleet.ErrInvalid, "certificate"},
+		{
+			"no client authentication", func() { good.ServerTLS = &tls.Config{MinVersion: tls.VersionTLS13} },
+			fleet.ErrInvalid, "certificate",
+		},
 		{"missing client TLS", func() { good.ClientTLS = nil }, fleet.ErrInvalid, "TLS"},
 		{"bind address without port", func() { good.Bind = "127.0.0.1" }, fleet.ErrInvalid, "host:port"},
 		{"nonlocal bind address", func() { good.Bind = "192.0.2.1:0" }, fleet.ErrInvalid, "192.0.2.1"},
 		{"wildcard bind without advertise address", func() { good.Bind = "0.0.0.0:0" }, fleet.ErrInvalid, "all interfaces"},
-		{"advertise address without port", func() { good.Advertise = "m1.example.com:0" }, fleet.ErrInvalid, "m1.example.com:0"},
-		{"election timeout below heartbeat timeout", func() { good.ElectionTimeout = time.Millisecond }, fleet.ErrInvalid, "election timeout"},
+		{
+			"advertise address without port", func() { good.Advertise = "m1.example.com:0" }, fleet.ErrInvalid,
+			"m1.example.com:0",
+		},
+		{
+			"election timeout below heartbeat timeout", func() { good.ElectionTimeout = time.Millisecond },
+			fleet.ErrInvalid, "election timeout",
+		},
 		{"port in use", func() { good.Bind = running.Addr() }, fleet.ErrConflict, "in use by another process"},
 		{"directory in use", func() { good.Dir = running.options.Dir }, fleet.ErrConflict, "in use by another process"},
 	}
@@ -188,7 +199,9 @@ type fakePipeline struct {
 	closed    chan struct{}
 }
 
-func (f *fakePipeline) AppendEntries(_ *raft.AppendEntriesRequest, res *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (f *fakePipeline) AppendEntries(
+	_ *raft.AppendEntriesRequest, res *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	select {
 	case f.requests <- res:
 		return future{res: res}, nil
@@ -233,7 +246,10 @@ func TestPipeline_RejectsRequestsAfterFailure(t *testing.T) {
 	for name, bad := range map[string]error{"follower rejects": nil, "connection breaks": errors.New("broken")} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := &fakePipeline{requests: make(chan *raft.AppendEntriesResponse), responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
+				f := &fakePipeline{
+					requests: make(chan *raft.AppendEntriesResponse), responses: make(chan raft.AppendFuture),
+					closed: make(chan struct{}),
+				}
 				go f.respond(bad, false)
 				p := consensus.NewPipeline(f)
 				if _, err := p.AppendEntries(nil, &raft.AppendEntriesResponse{}); err != nil {
@@ -255,7 +271,10 @@ func TestPipeline_RejectsRequestsAfterFailure(t *testing.T) {
 
 func TestPipeline_DrainsInFlightRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakePipeline{requests: make(chan *raft.AppendEntriesResponse, 4), responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
+		f := &fakePipeline{
+			requests: make(chan *raft.AppendEntriesResponse, 4), responses: make(chan raft.AppendFuture),
+			closed: make(chan struct{}),
+		}
 		p := consensus.NewPipeline(f)
 		for range 4 {
 			if _, err := p.AppendEntries(nil, &raft.AppendEntriesResponse{}); err != nil {

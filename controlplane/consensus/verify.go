@@ -100,7 +100,8 @@ func (v *verifiedLog) report(r verifier.VerificationReport) {
 	case r.Err != nil:
 		// Usually the start of the range has already been compacted.
 		result = "incomplete"
-		v.log.DebugContext(ctx, "failed to verify write-ahead log range", "first_index", r.Range.Start, "index", r.Range.End, "err", r.Err)
+		v.log.DebugContext(ctx, "failed to verify write-ahead log range", "first_index", r.Range.Start, "index",
+			r.Range.End, "err", r.Err)
 	}
 	v.count(ctx, 1, result)
 }

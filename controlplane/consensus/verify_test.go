@@ -16,7 +16,8 @@ func (m *member) verified(t *testing.T, result string) int {
 	t.Helper()
 	n := 0
 	for line := range strings.Lines(exposition(t, m.tel)) {
-		if strings.HasPrefix(line, "edgefleet_raft_log_ranges_verified_total{") && strings.Contains(line, `result="`+result+`"`) {
+		if strings.HasPrefix(line, "edgefleet_raft_log_ranges_verified_total{") && strings.Contains(line,
+			`result="`+result+`"`) {
 			if _, err := fmt.Sscan(line[strings.LastIndex(line, "}")+1:], &n); err != nil {
 				t.Fatalf("%q: %v", line, err)
 			}

@@ -146,7 +146,8 @@ func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	now := time.Now()
 	tail.SealTime, tail.MaxIndex, tail.IndexStart = now, last, index
 	next := types.SegmentInfo{
-		ID: state.NextSegmentID, BaseIndex: last + 1, MinIndex: last + 1, SizeLimit: tail.SizeLimit, Codec: tail.Codec, CreateTime: now,
+		ID: state.NextSegmentID, BaseIndex: last + 1, MinIndex: last + 1, SizeLimit: tail.SizeLimit, Codec: tail.Codec,
+		CreateTime: now,
 	}
 	state.Segments, state.NextSegmentID = append(state.Segments, next), state.NextSegmentID+1
 	if err := meta.CommitState(state); err != nil {

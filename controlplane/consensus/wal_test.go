@@ -42,7 +42,8 @@ const smallSegment = 1 << 10
 func interruptRotation(t *testing.T, dir string) (stored uint64) {
 	t.Helper()
 	meta := &fullMeta{}
-	w, err := wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(consensus.NewSegments(dir)), wal.WithSegmentSize(smallSegment))
+	w, err := wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(consensus.NewSegments(dir)),
+		wal.WithSegmentSize(smallSegment))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +113,8 @@ func TestWAL_RollsBackTornSeal(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, index, err := w.Sealed()
-			err = errors.Join(err, w.Close(), meta.Close(), os.Truncate(filepath.Join(dir, segment.FileName(tail)), int64(index)+cut))
+			err = errors.Join(err, w.Close(), meta.Close(),
+				os.Truncate(filepath.Join(dir, segment.FileName(tail)), int64(index)+cut))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -99,7 +99,8 @@ func (d Dir) CheckOwner() error {
 	if u, err := user.LookupId(name); err == nil {
 		name = u.Username
 	}
-	return fleet.NewError(fleet.ErrDenied, "data_dir", "%s is owned by user %s, who could not read files written by root: run 'sudo -u %[2]s controlplane …'", d.Root, name)
+	return fleet.NewError(fleet.ErrDenied, "data_dir",
+		"%s is owned by user %s, who could not read files written by root: run 'sudo -u %[2]s controlplane …'", d.Root, name)
 }
 
 // RemoveTempFiles deletes the state copies, uploads and drill keys that a killed process left behind.
@@ -140,13 +141,16 @@ func (d Dir) RequireEmpty(command string) (existed bool, err error) {
 		return true, err
 	}
 	if m, err := d.LoadMembership(); err == nil {
-		return true, fleet.NewError(fleet.ErrConflict, "data_dir", "%s already contains member %s of cluster %s: start it with 'controlplane run' or use another data_dir for %s", d.Root, m.Member, m.Cluster, command)
+		return true, fleet.NewError(fleet.ErrConflict, "data_dir",
+			"%s already contains member %s of cluster %s: start it with 'controlplane run' or use another data_dir for %s",
+			d.Root, m.Member, m.Cluster, command)
 	}
 	switch ok, err := d.IsEmpty(); {
 	case err != nil:
 		return true, err
 	case !ok:
-		return true, fleet.NewError(fleet.ErrConflict, "data_dir", "%s is not empty: %s requires an empty directory; move its contents aside first", d.Root, command)
+		return true, fleet.NewError(fleet.ErrConflict, "data_dir",
+			"%s is not empty: %s requires an empty directory; move its contents aside first", d.Root, command)
 	}
 	_, err = os.Stat(d.Root)
 	existed = err == nil
@@ -172,20 +176,27 @@ func (d Dir) Discard(existed bool) error {
 func (d Dir) LoadMembership() (Membership, error) {
 	b, err := os.ReadFile(d.Path(fileCluster))
 	if errors.Is(err, os.ErrNotExist) {
-		return Membership{}, fleet.NewError(fleet.ErrNotFound, "data_dir", "%s contains no member: run 'controlplane init' on the first machine or 'controlplane join' on the others", d.Root)
+		return Membership{}, fleet.NewError(fleet.ErrNotFound, "data_dir",
+			"%s contains no member: run 'controlplane init' on the first machine or 'controlplane join' on the others",
+			d.Root)
 	}
 	if err != nil {
 		return Membership{}, fmt.Errorf("read %s: %w", fileCluster, err)
 	}
 	var m Membership
 	if err := fleet.DecodeStrict(b, &m); err != nil {
-		return m, fleet.NewError(fleet.ErrCorrupt, "data_dir", "%s is corrupt (%v): move %s aside and join again", d.Path(fileCluster), err, d.Root)
+		return m, fleet.NewError(fleet.ErrCorrupt, "data_dir", "%s is corrupt (%v): move %s aside and join again",
+			d.Path(fileCluster), err, d.Root)
 	}
 	if m.Member != d.Member {
-		return m, fleet.NewError(fleet.ErrConflict, "member", "%s belongs to member %s, but the configuration specifies %s: correct member or data_dir", d.Root, m.Member, d.Member)
+		return m, fleet.NewError(fleet.ErrConflict, "member",
+			"%s belongs to member %s, but the configuration specifies %s: correct member or data_dir", d.Root,
+			m.Member, d.Member)
 	}
 	if d.Zone != "" && m.Zone != d.Zone {
-		return m, fleet.NewError(fleet.ErrConflict, "cluster_zone", "%s belongs to a cluster with zone %s, but the configuration specifies %s: correct cluster_zone or data_dir", d.Root, m.Zone, d.Zone)
+		return m, fleet.NewError(fleet.ErrConflict, "cluster_zone",
+			"%s belongs to a cluster with zone %s, but the configuration specifies %s: correct cluster_zone or data_dir",
+			d.Root, m.Zone, d.Zone)
 	}
 	return m, nil
 }

@@ -57,11 +57,15 @@ func (d Dir) LoadIdentity(m Membership) (Identity, error) {
 // checkMember verifies that the certificate identifies this member of this cluster.
 func (t Identity) checkMember() error {
 	leaf := t.Source.Certificate().Leaf
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: t.MemberRoots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
-		return fleet.NewError(fleet.ErrDenied, "data_dir", "the member certificate was not issued by cluster %s (%v): join again with a new token", t.Cluster, err)
+	if _, err := leaf.Verify(x509.VerifyOptions{
+		Roots: t.MemberRoots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}); err != nil {
+		return fleet.NewError(fleet.ErrDenied, "data_dir",
+			"the member certificate was not issued by cluster %s (%v): join again with a new token", t.Cluster, err)
 	}
 	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != fleet.MemberSPIFFE(t.Cluster, t.Member) {
-		return fleet.NewError(fleet.ErrDenied, "data_dir", "the member certificate does not identify member %s: join again with a new token", t.Member)
+		return fleet.NewError(fleet.ErrDenied, "data_dir",
+			"the member certificate does not identify member %s: join again with a new token", t.Member)
 	}
 	return nil
 }

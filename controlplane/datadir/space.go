@@ -73,7 +73,9 @@ func (f *spaceGuard) Write(p []byte) (int, error) {
 func (d Dir) RequireSpace(n uint64) error {
 	left, err := freeBytes(d.Root)
 	if err == nil && left < ReservedBytes+n {
-		err = fleet.NewError(fleet.ErrUnavailable, "data_dir", "only %d MiB are free at %s, but %d MiB are needed in addition to the %d MiB reserved for the log: free disk space", left>>20, d.Root, (n+1<<20-1)>>20, ReservedBytes>>20)
+		err = fleet.NewError(fleet.ErrUnavailable, "data_dir",
+			"only %d MiB are free at %s, but %d MiB are needed in addition to the %d MiB reserved for the log: free disk space",
+			left>>20, d.Root, (n+1<<20-1)>>20, ReservedBytes>>20)
 	}
 	return err
 }

@@ -211,7 +211,8 @@ func Message(b Batch) string {
 		for _, t := range slices.Sorted(maps.Keys(a.types)) {
 			kinds = append(kinds, fmt.Sprintf("%s %d", t, a.types[t]))
 		}
-		_, _ = fmt.Fprintf(&out, "\n%s: %s; %d of %d blocked, from %d addresses", h, strings.Join(kinds, ", "), a.blocked, a.all, len(a.clients))
+		_, _ = fmt.Fprintf(&out, "\n%s: %s; %d of %d blocked, from %d addresses", h, strings.Join(kinds, ", "),
+			a.blocked, a.all, len(a.clients))
 	}
 	if more := len(names) - maxHosts; more > 0 {
 		_, _ = fmt.Fprintf(&out, "\nand %d more hosts", more)

@@ -31,7 +31,10 @@ var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
 // receiver returns a Receiver that may dial loopback and trusts server.
 func receiver(url string, server *httptest.Server) delivery.Receiver {
-	r := delivery.Receiver{Tenant: "acme", Spec: fleet.IntegrationSpec{Format: fleet.FormatJSON}, Secret: fleet.IntegrationSecret{URL: url}, Allowed: loopback}
+	r := delivery.Receiver{
+		Tenant: "acme", Spec: fleet.IntegrationSpec{Format: fleet.FormatJSON},
+		Secret: fleet.IntegrationSecret{URL: url}, Allowed: loopback,
+	}
 	if server != nil && server.Certificate() != nil {
 		r.Spec.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	}
@@ -80,7 +83,8 @@ func TestWebhook_Signature(t *testing.T) {
 	r := receiver(server.URL+"/hook", server)
 	r.Secret.Keys, r.Secret.Headers = []fleet.SigningKey{newKey, oldKey}, map[string]string{"Authorization": "Bearer x"}
 	evs := events(3)
-	if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "msg_1", Events: evs}, time.Now()); !out.OK || out.Status != http.StatusOK {
+	if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "msg_1", Events: evs}, time.Now()); !out.OK ||
+		out.Status != http.StatusOK {
 		t.Fatalf("%+v", out)
 	}
 	if diff := cmp.Diff(evs, got); diff != "" {
@@ -126,7 +130,8 @@ func TestSend_Outcomes(t *testing.T) {
 				_, _ = io.WriteString(w, strings.Repeat("untrusted response ", 20)) // 204 has no body
 			}))
 			defer server.Close()
-			out := delivery.Send(t.Context(), receiver(server.URL, server), delivery.Batch{ID: "m", Events: events(1)}, time.Now())
+			out := delivery.Send(t.Context(), receiver(server.URL, server), delivery.Batch{ID: "m", Events: events(1)},
+				time.Now())
 			if !strings.Contains(out.Reason, test.want.Reason) || strings.Contains(out.Reason, "untrusted") {
 				t.Errorf("reason %q", out.Reason)
 			}
@@ -171,8 +176,10 @@ func TestSend_BlocksForbiddenAddresses(t *testing.T) {
 	}()
 	_, port, _ := net.SplitHostPort(server.Listener.Addr().String())
 	for _, url := range []string{
-		server.URL, "https://localhost:" + port, "syslog+tcp://" + plain.Addr().String(), "syslog+tls://localhost:" + port, "otlp+http://" + plain.Addr().String(),
-		"mattermost://localhost:" + port + "/token", "ntfy://localhost:" + port + "/topic", "rocketchat://localhost:" + port + "/a/b", "https://169.254.169.254/latest/meta-data",
+		server.URL, "https://localhost:" + port, "syslog+tcp://" + plain.Addr().String(),
+		"syslog+tls://localhost:" + port, "otlp+http://" + plain.Addr().String(),
+		"mattermost://localhost:" + port + "/token", "ntfy://localhost:" + port + "/topic",
+		"rocketchat://localhost:" + port + "/a/b", "https://169.254.169.254/latest/meta-data",
 	} {
 		r := receiver(url, server)
 		r.Spec.Format = ""
@@ -222,7 +229,8 @@ func TestSend_Syslog(t *testing.T) {
 				t.Fatalf("%d messages: %q", len(messages), messages)
 			}
 			for i, m := range messages {
-				want := "<34>1 " + evs[i].Time.UTC().Format("2006-01-02T15:04:05.000000Z") + " test edgefleet - sqli - CEF:0|Edgefleet|Edge|1|sqli|SQL injection|10|"
+				want := "<34>1 " + evs[i].Time.UTC().Format("2006-01-02T15:04:05.000000Z") +
+					" test edgefleet - sqli - CEF:0|Edgefleet|Edge|1|sqli|SQL injection|10|"
 				if !strings.HasPrefix(m, want) || !strings.Contains(m, "externalId="+string(evs[i].ID)) {
 					t.Errorf("got  %s\nwant %s…", m, want)
 				}
@@ -269,7 +277,8 @@ func TestSend_OTLP(t *testing.T) {
 	defer server.Close()
 	evs := events(2)
 	evs[0].Payloads = []string{"\xff"}
-	if out := delivery.Send(t.Context(), receiver("otlp+"+server.URL, nil), delivery.Batch{ID: "m", Events: evs}, time.Now()); !out.OK {
+	if out := delivery.Send(t.Context(), receiver("otlp+"+server.URL, nil), delivery.Batch{ID: "m", Events: evs},
+		time.Now()); !out.OK {
 		t.Fatalf("%+v", out)
 	}
 	records := got.GetResourceLogs()[0].GetScopeLogs()[0].GetLogRecords()
@@ -298,7 +307,9 @@ func TestSend_ChatOmitsRequestContent(t *testing.T) {
 		evs[i].Path, evs[i].Payloads, evs[i].Parameter = "/<!channel>", []string{"<!channel>"}, "<!channel>"
 	}
 	host := strings.TrimPrefix(server.URL, "https://")
-	for _, url := range []string{"mattermost://" + host + "/token", "ntfy://" + host + "/topic", "rocketchat://" + host + "/a/b"} {
+	for _, url := range []string{
+		"mattermost://" + host + "/token", "ntfy://" + host + "/topic", "rocketchat://" + host + "/a/b",
+	} {
 		bodies = nil
 		r := receiver(url, server)
 		if err := delivery.CheckService(r); err != nil {
@@ -307,7 +318,9 @@ func TestSend_ChatOmitsRequestContent(t *testing.T) {
 		if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "m", Events: evs}, time.Now()); !out.OK {
 			t.Errorf("%s: %+v", url, out)
 		}
-		if len(bodies) != 1 || !strings.Contains(bodies[0], "shop.example.com: SQL injection 12; 12 of 12 blocked, from 1 addresses") || strings.Contains(bodies[0], "channel>") {
+		if len(bodies) != 1 ||
+			!strings.Contains(bodies[0], "shop.example.com: SQL injection 12; 12 of 12 blocked, from 1 addresses") ||
+			strings.Contains(bodies[0], "channel>") {
 			t.Errorf("%s: %q", url, bodies)
 		}
 	}
@@ -316,8 +329,10 @@ func TestSend_ChatOmitsRequestContent(t *testing.T) {
 func TestCheckService(t *testing.T) {
 	for url, ok := range map[string]bool{
 		"slack://hook:WNA3PBYV6-F20DUQND3RQ-Webc4MAvoacrpPakR8phF0zi@webhook": true,
-		"discord://token@1234567890":                                          true, "pagerduty://events.pagerduty.com/eb243592faa24ba2a5511afdf565c889": true, "pushover://shoutrrr:token@user/": true,
-		"slack://xoxb:123456789012-1234567890123-4mt0t4l1YL3g1T5L4cK70k3N@C001CH4NN3L": false, "slack://": false, "discord://x": false,
+		"discord://token@1234567890":                                          true,
+		"pagerduty://events.pagerduty.com/eb243592faa24ba2a5511afdf565c889":   true, "pushover://shoutrrr:token@user/": true,
+		"slack://xoxb:123456789012-1234567890123-4mt0t4l1YL3g1T5L4cK70k3N@C001CH4NN3L": false, "slack://": false,
+		"discord://x": false,
 	} {
 		err := delivery.CheckService(delivery.Receiver{Secret: fleet.IntegrationSecret{URL: url}})
 		if (err == nil) != ok {
@@ -337,10 +352,14 @@ func TestCheck(t *testing.T) {
 		return []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("10.0.0.1")}, nil
 	}
 	for url, want := range map[string]string{
-		"https://203.0.113.7/hook": "", "https://10.0.0.1": "--allow-target 10.0.0.0/8", "https://[::ffff:127.0.0.1]": "not public", "https://half.example.com": "not public",
-		"https://gone.example.com": "not in DNS", "syslog+tls://169.254.169.254": "never allowed", "https://198.51.100.9": "the edge itself", "slack://a": "",
+		"https://203.0.113.7/hook": "", "https://10.0.0.1": "--allow-target 10.0.0.0/8",
+		"https://[::ffff:127.0.0.1]": "not public", "https://half.example.com": "not public",
+		"https://gone.example.com": "not in DNS", "syslog+tls://169.254.169.254": "never allowed",
+		"https://198.51.100.9": "the edge itself", "slack://a": "",
 	} {
-		r := delivery.Receiver{Secret: fleet.IntegrationSecret{URL: url}, EdgeAddrs: []netip.Addr{netip.MustParseAddr("198.51.100.9")}}
+		r := delivery.Receiver{
+			Secret: fleet.IntegrationSecret{URL: url}, EdgeAddrs: []netip.Addr{netip.MustParseAddr("198.51.100.9")},
+		}
 		err := delivery.Check(t.Context(), r, lookup)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", url, err, want)
@@ -367,7 +386,10 @@ func TestMessage_Notices(t *testing.T) {
 	if want := "Edgefleet: trigger t1, 192.0.2.1: 3 hits within 1m0s"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	incident := fleet.Incident{ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh}, State: fleet.IncidentOpen}
+	incident := fleet.Incident{
+		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh},
+		State: fleet.IncidentOpen,
+	}
 	got = delivery.Message(delivery.Batch{Events: []fleet.Event{incident.Notice("acme")}})
 	if want := "Edgefleet: incident in-1: the shop is slow (open)"; got != want {
 		t.Errorf("got %q, want %q", got, want)

@@ -55,9 +55,12 @@ func examples(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	return map[string]string{
-		"json": pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatJSON})), "ecs": pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatECS})),
-		"ocsf": pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatOCSF})), "cef": strings.TrimSpace(string(encode(fleet.IntegrationSpec{Format: fleet.FormatCEF}))),
-		"syslog": fmt.Sprintf("%d %s", len(syslog), syslog), "otlp": pretty(otlp), "text": delivery.Message(delivery.Batch{Events: evs}),
+		"json":   pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatJSON})),
+		"ecs":    pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatECS})),
+		"ocsf":   pretty(encode(fleet.IntegrationSpec{Format: fleet.FormatOCSF})),
+		"cef":    strings.TrimSpace(string(encode(fleet.IntegrationSpec{Format: fleet.FormatCEF}))),
+		"syslog": fmt.Sprintf("%d %s", len(syslog), syslog), "otlp": pretty(otlp),
+		"text": delivery.Message(delivery.Batch{Events: evs}),
 	}
 }
 
@@ -99,7 +102,8 @@ func TestEncode_EscapesCEF(t *testing.T) {
 		t.Fatal(err)
 	}
 	line := strings.TrimSuffix(string(b), "\n")
-	if strings.ContainsAny(line, "\r\n") || !strings.Contains(line, `request=/a act\=allowed\nCEF:0|x`) || !strings.Contains(line, `requestMethod=G\=E\\T`) {
+	if strings.ContainsAny(line, "\r\n") || !strings.Contains(line, `request=/a act\=allowed\nCEF:0|x`) ||
+		!strings.Contains(line, `requestMethod=G\=E\\T`) {
 		t.Error(line)
 	}
 }

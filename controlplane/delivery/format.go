@@ -51,11 +51,16 @@ func encodeOne(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
 
 // titles holds the display names of attack types.
 var titles = map[fleet.AttackType]string{
-	fleet.AttackSQLi: "SQL injection", fleet.AttackXSS: "Cross-site scripting", fleet.AttackRCE: "Remote code execution", fleet.AttackPTrav: "Path traversal",
-	fleet.AttackXXE: "XML external entity", fleet.AttackSSRF: "Server-side request forgery", fleet.AttackSSTI: "Template injection", fleet.AttackSSI: "Server-side includes",
-	fleet.AttackLDAPi: "LDAP injection", fleet.AttackNoSQLi: "NoSQL injection", fleet.AttackCRLF: "CRLF injection", fleet.AttackRedir: "Open redirect",
-	fleet.AttackScanner: "Vulnerability scanner", fleet.AttackProtocol: "Protocol attack", fleet.AttackInfoLeak: "Information leak", fleet.AttackVPatch: "Virtual patch", fleet.AttackCustom: "Custom rule",
-	fleet.AttackTrigger: "Trigger", fleet.AttackIncident: "Incident", fleet.AttackIntegration: "Integration stopped", fleet.AttackUninspected: "Uninspected requests",
+	fleet.AttackSQLi: "SQL injection", fleet.AttackXSS: "Cross-site scripting",
+	fleet.AttackRCE: "Remote code execution", fleet.AttackPTrav: "Path traversal",
+	fleet.AttackXXE: "XML external entity", fleet.AttackSSRF: "Server-side request forgery",
+	fleet.AttackSSTI: "Template injection", fleet.AttackSSI: "Server-side includes",
+	fleet.AttackLDAPi: "LDAP injection", fleet.AttackNoSQLi: "NoSQL injection", fleet.AttackCRLF: "CRLF injection",
+	fleet.AttackRedir:   "Open redirect",
+	fleet.AttackScanner: "Vulnerability scanner", fleet.AttackProtocol: "Protocol attack",
+	fleet.AttackInfoLeak: "Information leak", fleet.AttackVPatch: "Virtual patch", fleet.AttackCustom: "Custom rule",
+	fleet.AttackTrigger: "Trigger", fleet.AttackIncident: "Incident", fleet.AttackIntegration: "Integration stopped",
+	fleet.AttackUninspected: "Uninspected requests",
 }
 
 func title(t fleet.AttackType) string {
@@ -75,7 +80,8 @@ func cef(e fleet.Event) string {
 	severity := map[fleet.Severity]int{"critical": 10, "error": 7, "warning": 5, "notice": 3}[e.Severity()]
 	var b strings.Builder
 	// strings.Builder writes never fail
-	_, _ = fmt.Fprintf(&b, "CEF:0|%s|%s|1|%s|%s|%d|", vendor, product, cefHeader.Replace(string(e.Type)), cefHeader.Replace(title(e.Type)), severity)
+	_, _ = fmt.Fprintf(&b, "CEF:0|%s|%s|1|%s|%s|%d|", vendor, product, cefHeader.Replace(string(e.Type)),
+		cefHeader.Replace(title(e.Type)), severity)
 	first := true
 	for _, f := range [][2]string{
 		{"rt", strconv.FormatInt(e.Time.UnixMilli(), 10)},
@@ -137,13 +143,20 @@ func ecs(e fleet.Event) object {
 	doc := object{
 		"@timestamp": e.Time.UTC(), "ecs": object{"version": "8.11.0"}, "message": title(e.Type) + " on " + string(e.Host),
 		"event": object{
-			"id": e.ID, "kind": "alert", "category": []string{"intrusion_detection", "web"}, "type": []string{kind}, "action": e.Status, "severity": severity,
+			"id": e.ID, "kind": "alert", "category": []string{"intrusion_detection", "web"}, "type": []string{kind},
+			"action": e.Status, "severity": severity,
 			"provider": "edgefleet", "dataset": "edgefleet.attack", "code": e.Type,
 		},
-		"source": source(e, "geo", "country_iso_code"), "destination": object{"domain": e.Host}, "url": object{"domain": e.Host, "path": e.Path},
-		"http":         object{"request": object{"method": e.Method, "id": e.RequestID}, "response": object{"status_code": e.ResponseStatus}},
+		"source": source(e, "geo", "country_iso_code"), "destination": object{"domain": e.Host},
+		"url": object{"domain": e.Host, "path": e.Path},
+		"http": object{
+			"request": object{"method": e.Method, "id": e.RequestID}, "response": object{"status_code": e.ResponseStatus},
+		},
 		"observer":     object{"vendor": vendor, "product": product, "type": "waf", "name": e.NodeID, "version": e.Software},
-		"organization": object{"id": e.Tenant}, "edgefleet": object{"parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "mode": e.Mode, "anomaly_score": e.Score},
+		"organization": object{"id": e.Tenant},
+		"edgefleet": object{
+			"parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "mode": e.Mode, "anomaly_score": e.Score,
+		},
 	}
 	if len(e.Rules) > 0 {
 		doc["rule"] = object{"id": e.Rules[0].ID, "name": e.Rules[0].Message}
@@ -163,14 +176,21 @@ func ocsf(e fleet.Event) object {
 	}
 	severity := map[fleet.Severity]int{"critical": 5, "error": 4, "warning": 3, "notice": 2}[e.Severity()]
 	return object{
-		"category_uid": 2, "class_uid": class, "activity_id": create, "type_uid": class*100 + create, "time": e.Time.UnixMilli(), "severity_id": severity,
-		"metadata":     object{"version": "1.4.0", "profiles": []string{"security_control"}, "uid": e.ID, "product": object{"vendor_name": vendor, "name": product, "version": e.Software}},
+		"category_uid": 2, "class_uid": class, "activity_id": create, "type_uid": class*100 + create,
+		"time": e.Time.UnixMilli(), "severity_id": severity,
+		"metadata": object{
+			"version": "1.4.0", "profiles": []string{"security_control"}, "uid": e.ID,
+			"product": object{"vendor_name": vendor, "name": product, "version": e.Software},
+		},
 		"finding_info": object{"uid": e.ID, "title": title(e.Type), "types": []fleet.AttackType{e.Type}},
-		"action_id":    action, "disposition_id": disposition, "is_alert": true, "message": title(e.Type) + " on " + string(e.Host),
+		"action_id":    action, "disposition_id": disposition, "is_alert": true,
+		"message": title(e.Type) + " on " + string(e.Host),
 		"evidences": []object{{
-			"src_endpoint": source(e, "location", "country"), "dst_endpoint": object{"hostname": e.Host}, "url": object{"hostname": e.Host, "path": e.Path},
+			"src_endpoint": source(e, "location", "country"), "dst_endpoint": object{"hostname": e.Host},
+			"url": object{"hostname": e.Host, "path": e.Path},
 			"data": object{
-				"method": e.Method, "request_id": e.RequestID, "response_status": e.ResponseStatus, "parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "node": e.NodeID, "tenant": e.Tenant,
+				"method": e.Method, "request_id": e.RequestID, "response_status": e.ResponseStatus,
+				"parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "node": e.NodeID, "tenant": e.Tenant,
 			},
 		}},
 	}

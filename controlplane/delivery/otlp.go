@@ -18,7 +18,9 @@ import (
 )
 
 func text(key, value string) *common.KeyValue {
-	return &common.KeyValue{Key: key, Value: &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: strings.ToValidUTF8(value, "?")}}}
+	return &common.KeyValue{
+		Key: key, Value: &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: strings.ToValidUTF8(value, "?")}},
+	}
 }
 
 func integer(key string, value int) *common.KeyValue {
@@ -32,7 +34,9 @@ func LogRequest(tenant fleet.TenantID, evs []fleet.Event, now time.Time) *collec
 		records[i] = logRecord(e, now)
 	}
 	return &collector.ExportLogsServiceRequest{ResourceLogs: []*logs.ResourceLogs{{
-		Resource:  &resource.Resource{Attributes: []*common.KeyValue{text("service.name", "edgefleet"), text("edgefleet.tenant", string(tenant))}},
+		Resource: &resource.Resource{
+			Attributes: []*common.KeyValue{text("service.name", "edgefleet"), text("edgefleet.tenant", string(tenant))},
+		},
 		ScopeLogs: []*logs.ScopeLogs{{Scope: &common.InstrumentationScope{Name: "edgefleet/attacks"}, LogRecords: records}},
 	}}}
 }
@@ -47,11 +51,16 @@ func logRecord(e fleet.Event, now time.Time) *logs.LogRecord {
 		SeverityNumber: severity, SeverityText: string(e.Severity()), EventName: "edgefleet.attack",
 		Body: text("", title(e.Type)+" on "+string(e.Host)).GetValue(),
 		Attributes: []*common.KeyValue{
-			text("edgefleet.event.id", string(e.ID)), text("edgefleet.attack.type", string(e.Type)), text("edgefleet.attack.status", string(e.Status)),
-			text("edgefleet.attack.rules", strings.Join(ruleIDs(e), " ")), text("edgefleet.attack.parameter", e.Parameter), text("edgefleet.attack.payloads", strings.Join(e.Payloads, "\n")),
+			text("edgefleet.event.id", string(e.ID)), text("edgefleet.attack.type", string(e.Type)),
+			text("edgefleet.attack.status", string(e.Status)),
+			text("edgefleet.attack.rules", strings.Join(ruleIDs(e), " ")),
+			text("edgefleet.attack.parameter", e.Parameter),
+			text("edgefleet.attack.payloads", strings.Join(e.Payloads, "\n")),
 			text("edgefleet.node", string(e.NodeID)), text("edgefleet.request.id", e.RequestID),
-			text("client.address", e.ClientIP), integer("client.port", int(e.ClientPort)), text("server.address", string(e.Host)),
-			text("http.request.method", e.Method), text("url.path", e.Path), integer("http.response.status_code", e.ResponseStatus),
+			text("client.address", e.ClientIP), integer("client.port", int(e.ClientPort)),
+			text("server.address", string(e.Host)),
+			text("http.request.method", e.Method), text("url.path", e.Path),
+			integer("http.response.status_code", e.ResponseStatus),
 		},
 	}
 	if id, err := hex.DecodeString(e.TraceID); err == nil && len(id) == 16 {

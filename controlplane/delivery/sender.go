@@ -32,7 +32,8 @@ func newSender(r Receiver, target fleet.IntegrationTarget) *sender {
 	l.client = &http.Client{
 		Transport: limitedTransport{l, &http.Transport{
 			DialContext: l.dialer().DialContext, TLSClientConfig: l.tlsConfig(), TLSHandshakeTimeout: 5 * time.Second,
-			ForceAttemptHTTP2: true, DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxResponseBytes,
+			ForceAttemptHTTP2: true, DisableKeepAlives: true, DisableCompression: true,
+			MaxResponseHeaderBytes: maxResponseBytes,
 		}},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       Timeout,
@@ -106,7 +107,9 @@ func (l *sender) post(ctx context.Context, req *http.Request) Outcome {
 }
 
 // Check rejects a receiver whose host currently resolves to a forbidden address.
-func Check(ctx context.Context, r Receiver, lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)) error {
+func Check(
+	ctx context.Context, r Receiver, lookup func(ctx context.Context, network, host string) ([]netip.Addr, error),
+) error {
 	target, err := fleet.ParseIntegrationTarget(r.Secret.URL)
 	if err != nil || target.Host == "" {
 		return err
@@ -158,7 +161,8 @@ func cause(err error) string {
 		return "the receiver's certificate is invalid or expired"
 	case errors.As(err, &alert), errors.As(err, &header):
 		return "the TLS handshake failed"
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET),
+		errors.Is(err, syscall.EPIPE):
 		return "the receiver closed the connection without a response"
 	}
 	return "the connection failed"

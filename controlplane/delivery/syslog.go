@@ -31,7 +31,8 @@ func SyslogMessage(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
 	severity := map[fleet.Severity]int{"critical": 2, "error": 3, "warning": 4, "notice": 5}[e.Severity()]
 	var b bytes.Buffer
 	// buffer writes never fail
-	_, _ = fmt.Fprintf(&b, "<%d>1 %s %s edgefleet - %s - ", facility*8+severity, e.Time.UTC().Format(syslogTime), token(string(e.NodeID), 255), token(string(e.Type), 32))
+	_, _ = fmt.Fprintf(&b, "<%d>1 %s %s edgefleet - %s - ", facility*8+severity, e.Time.UTC().Format(syslogTime),
+		token(string(e.NodeID), 255), token(string(e.Type), 32))
 	b.Write(text)
 	return b.Bytes(), nil
 }
@@ -77,7 +78,8 @@ func (l *sender) syslog(ctx context.Context, b Batch) Outcome {
 		return Outcome{Reason: "the receiver closed the connection before all events were sent"}
 	}
 	_ = conn.SetDeadline(time.Now().Add(2 * time.Second))
-	if _, err := io.Copy(io.Discard, io.LimitReader(conn, maxResponseBytes)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := io.Copy(io.Discard, io.LimitReader(conn, maxResponseBytes)); err != nil && !errors.Is(err,
+		os.ErrDeadlineExceeded) {
 		return failure(ctx, err)
 	}
 	return Outcome{OK: true}

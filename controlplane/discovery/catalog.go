@@ -43,7 +43,10 @@ func (c *Catalog) WaitForChange(ctx context.Context) {
 func (c *Catalog) Inventory() Inventory {
 	v := c.State.Read()
 	leader, isLeader := c.Leader()
-	in := Inventory{IsLeader: isLeader, HasOtherLeader: leader != "" && !isLeader, Objects: map[string][]string{c.MemberService: {}, c.NodeService: {}}}
+	in := Inventory{
+		IsLeader: isLeader, HasOtherLeader: leader != "" && !isLeader,
+		Objects: map[string][]string{c.MemberService: {}, c.NodeService: {}},
+	}
 	for _, other := range v.Members() {
 		in.Objects[c.MemberService] = append(in.Objects[c.MemberService], string(other.ID))
 		if other.ID == c.Member {
@@ -87,7 +90,9 @@ func (c *Catalog) nodeService(n fleet.Node) Service {
 	s := Service{
 		Name: c.NodeService, Object: string(n.ID), Port: int(c.NodePort), Shared: true, Tagged: map[string]string{},
 		Tags: append(slices.Clone(c.Tags), "region-"+string(n.Spec.Region), "group-"+string(n.Spec.Group)),
-		Meta: map[string]string{"region": string(n.Spec.Region), "group": string(n.Spec.Group), "version": n.Observed.Software},
+		Meta: map[string]string{
+			"region": string(n.Spec.Region), "group": string(n.Spec.Group), "version": n.Observed.Software,
+		},
 	}
 	for _, a := range n.Spec.Addresses {
 		if s.Address == "" {
@@ -107,7 +112,8 @@ func (c *Catalog) nodeService(n fleet.Node) Service {
 	case !o.Serving:
 		s.Status, s.Output = Critical, "node is up, but the worker is not serving"
 	case n.Spec.Cordoned:
-		s.Status, s.Output, s.Maintenance = Warning, "cordoned", "cordoned: run 'fleetctl node uncordon "+string(n.ID)+"' to undo"
+		s.Status, s.Output, s.Maintenance = Warning, "cordoned", "cordoned: run 'fleetctl node uncordon "+string(n.ID)+
+			"' to undo"
 	case o.ClockSkew != "":
 		s.Status, s.Output = Warning, "node clock is off by "+o.ClockSkew
 	default:
@@ -135,7 +141,9 @@ func (c *Catalog) OriginStates() []observability.Sample {
 	}
 	var out []observability.Sample
 	for _, st := range slices.Sorted(maps.Keys(counts)) {
-		out = append(out, observability.Sample{Value: counts[st], Attrs: []attribute.KeyValue{attribute.String("state", string(st))}})
+		out = append(out, observability.Sample{
+			Value: counts[st], Attrs: []attribute.KeyValue{attribute.String("state", string(st))},
+		})
 	}
 	return out
 }

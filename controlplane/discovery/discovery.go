@@ -81,9 +81,14 @@ func Open(o Options) (*Consul, error) {
 	cfg := &api.Config{Address: o.Address, HttpClient: hc, Datacenter: o.Datacenter}
 	client, err := api.NewClient(cfg)
 	if err != nil {
-		return nil, fleet.Invalid("consul.address", "%q is not a valid Consul agent address (%v): use an address such as 127.0.0.1:8500 or https://consul.example.net:8501", o.Address, err)
+		return nil, fleet.Invalid("consul.address",
+			"%q is not a valid Consul agent address (%v): use an address such as 127.0.0.1:8500 or "+
+				"https://consul.example.net:8501", o.Address, err)
 	}
-	c := &Consul{api: client, o: o, log: o.Telemetry.Logger, requests: o.Telemetry.Counter("edgefleet_consul_requests_total"), failing: map[string]error{}}
+	c := &Consul{
+		api: client, o: o, log: o.Telemetry.Logger, requests: o.Telemetry.Counter("edgefleet_consul_requests_total"),
+		failing: map[string]error{},
+	}
 	return c, nil
 }
 
@@ -92,7 +97,8 @@ func RegisterMetrics(tel *observability.Telemetry, c *Consul, r *Registrar) {
 	requests := tel.Counter("edgefleet_consul_requests_total")
 	for _, op := range operations {
 		for _, result := range []string{"ok", "failed"} {
-			requests.Add(context.Background(), 0, metric.WithAttributes(attribute.String("operation", op), attribute.String("result", result)))
+			requests.Add(context.Background(), 0,
+				metric.WithAttributes(attribute.String("operation", op), attribute.String("result", result)))
 		}
 	}
 	tel.Gauge("edgefleet_consul_degraded", func() []observability.Sample {
@@ -119,7 +125,9 @@ func (c *Consul) Err() error {
 func (c *Consul) errLocked() error {
 	for _, op := range operations { // a fixed order keeps the message stable
 		if err := c.failing[op]; err != nil {
-			return fleet.NewError(fleet.ErrUnavailable, "consul", "Consul at %s: %s: %v; traffic and writes are unaffected, and addresses and registrations are unchanged", c.o.Address, op, err)
+			return fleet.NewError(fleet.ErrUnavailable, "consul",
+				"Consul at %s: %s: %v; traffic and writes are unaffected, and addresses and registrations are unchanged",
+				c.o.Address, op, err)
 		}
 	}
 	return nil
@@ -165,7 +173,9 @@ func (c *Consul) translateError(err error) error {
 		return truncateError(err)
 	}
 	if status.Code == 403 || status.Code == 401 {
-		return fleet.NewError(fleet.ErrDenied, "consul.token_file", "the ACL token was denied (status %d): attach the policy in deploy/consul/policy.hcl and store the token in consul.token_file", status.Code)
+		return fleet.NewError(fleet.ErrDenied, "consul.token_file",
+			"the ACL token was denied (status %d): attach the policy in deploy/consul/policy.hcl and store the token "+
+				"in consul.token_file", status.Code)
 	}
 	return fmt.Errorf("status %d: %s", status.Code, clip(status.Body))
 }

@@ -100,17 +100,22 @@ func TestWatch_FollowsHealthyInstances(t *testing.T) {
 	eventually(t, "the service is empty again", func() bool { return all.is() && blue.is() })
 	s.Register("w3", "web", "", 80)
 	ip, _, _ := net.SplitHostPort(s.Address)
-	eventually(t, "an instance without an address uses its node's address", func() bool { return all.is(fleet.Instance{Address: ip, Port: 80}) })
+	eventually(t, "an instance without an address uses its node's address", func() bool {
+		return all.is(fleet.Instance{Address: ip, Port: 80})
+	})
 
 	s.Kill()
 	eventually(t, "the failure is reported as degraded", func() bool {
-		return strings.Contains(all.failure(), "refused") && strings.Contains(tel.Health.Degraded()["consul"], "are unchanged") && c.Err() != nil
+		return strings.Contains(all.failure(), "refused") && strings.Contains(tel.Health.Degraded()["consul"],
+			"are unchanged") && c.Err() != nil
 	})
 	if len(tel.Health.Ready()) > 0 {
 		t.Errorf("not ready: %v", tel.Health.Ready())
 	}
 	s.Launch()
-	eventually(t, "the restarted agent reports an empty service", func() bool { return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0 })
+	eventually(t, "the restarted agent reports an empty service", func() bool {
+		return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0
+	})
 }
 
 func TestWatch_InvalidResponses(t *testing.T) {
@@ -180,12 +185,14 @@ func TestToken_RereadAndRedacted(t *testing.T) {
 	s := consultest.Start(t, consultest.WithACL())
 	file := filepath.Join(t.TempDir(), "token")
 	c := open(t, discovery.Options{Address: s.Address, TokenFile: file})
-	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "consul.token_file") && !strings.Contains(err.Error(), "cannot read") {
+	if _, err := c.Members(t.Context(), "web"); err == nil ||
+		!strings.Contains(err.Error(), "consul.token_file") && !strings.Contains(err.Error(), "cannot read") {
 		t.Errorf("without the file: %v", err)
 	}
 	const wrong = "99999999-2222-3333-4444-555555555555"
 	write(t, file, wrong)
-	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "policy.hcl") || strings.Contains(err.Error(), wrong) {
+	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "policy.hcl") ||
+		strings.Contains(err.Error(), wrong) {
 		t.Errorf("with a wrong token: %v", err)
 	}
 	write(t, file, policyToken(t, s)+"\n")
@@ -211,7 +218,8 @@ func policyToken(t *testing.T, s *consultest.Server) string {
 	}
 	var token *api.ACLToken
 	eventually(t, "the policy and token are created", func() bool {
-		if _, _, err = s.API.ACL().PolicyCreate(&api.ACLPolicy{Name: "edgefleet", Rules: string(rules)}, nil); err != nil && !strings.Contains(err.Error(), "already exists") {
+		if _, _, err = s.API.ACL().PolicyCreate(&api.ACLPolicy{Name: "edgefleet", Rules: string(rules)},
+			nil); err != nil && !strings.Contains(err.Error(), "already exists") {
 			return false
 		}
 		token, _, err = s.API.ACL().TokenCreate(&api.ACLToken{Policies: []*api.ACLTokenPolicyLink{{Name: "edgefleet"}}}, nil)

@@ -83,7 +83,8 @@ func (r *Registrar) belongsToCluster(e *api.ServiceEntry) bool {
 func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	local, err := r.c.api.Agent().ServicesWithFilterOpts("Meta."+metaCluster+" == "+strconv.Quote(string(r.o.Cluster)), (&api.QueryOptions{}).WithContext(ctx))
+	local, err := r.c.api.Agent().ServicesWithFilterOpts("Meta."+metaCluster+" == "+strconv.Quote(string(r.o.Cluster)),
+		(&api.QueryOptions{}).WithContext(ctx))
 	if err != nil {
 		return err
 	}
@@ -99,7 +100,9 @@ func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 		switch {
 		case s.Meta[metaMember] == string(r.o.Member):
 			object := s.Meta[metaObject]
-			r.known[id] = &registration{adopted: true, service: Service{Name: s.Service, Object: object, Shared: object != string(r.o.Member)}}
+			r.known[id] = &registration{
+				adopted: true, service: Service{Name: s.Service, Object: object, Shared: object != string(r.o.Member)},
+			}
 		case in.IsLeader && deleted:
 			if err := r.deregister(ctx, id); err != nil {
 				return fmt.Errorf("deregister %s: %w", id, err)
@@ -121,10 +124,12 @@ func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[str
 			return err
 		}
 		for _, e := range entries {
-			if !r.belongsToCluster(e) || slices.Contains(objects, e.Service.Meta[metaObject]) || here[e.Service.ID] != nil || healthy(e.Checks) {
+			if !r.belongsToCluster(e) || slices.Contains(objects, e.Service.Meta[metaObject]) ||
+				here[e.Service.ID] != nil || healthy(e.Checks) {
 				continue
 			}
-			_, err := r.c.api.Catalog().Deregister(&api.CatalogDeregistration{Node: e.Node.Node, ServiceID: e.Service.ID}, (&api.WriteOptions{}).WithContext(ctx))
+			_, err := r.c.api.Catalog().Deregister(&api.CatalogDeregistration{Node: e.Node.Node, ServiceID: e.Service.ID},
+				(&api.WriteOptions{}).WithContext(ctx))
 			if err != nil {
 				return fmt.Errorf("deregister %s of Consul node %s: %w", e.Service.ID, e.Node.Node, err)
 			}

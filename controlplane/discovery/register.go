@@ -273,7 +273,8 @@ func (r *Registrar) register(ctx context.Context, id string, s Service) error {
 	err := r.c.api.Agent().ServiceRegisterOpts(&api.AgentServiceRegistration{
 		ID: id, Name: s.Name, Address: s.Address, TaggedAddresses: tagged, Port: s.Port, Tags: s.Tags, Meta: meta,
 		Check: &api.AgentServiceCheck{
-			CheckID: checkID(id), Name: "Health of " + s.Object, Notes: "Reported by the Edgefleet control plane", TTL: r.o.TTL.String(), Status: string(s.Status),
+			CheckID: checkID(id), Name: "Health of " + s.Object, Notes: "Reported by the Edgefleet control plane",
+			TTL: r.o.TTL.String(), Status: string(s.Status),
 			DeregisterCriticalServiceAfter: r.o.DeregisterAfter.String(),
 		},
 	}, api.ServiceRegisterOpts{}.WithContext(ctx))
@@ -281,7 +282,8 @@ func (r *Registrar) register(ctx context.Context, id string, s Service) error {
 		return err
 	}
 	// Registration sets the status but not the output.
-	if err := r.c.api.Agent().UpdateTTLOpts(checkID(id), s.Output, string(s.Status), (&api.QueryOptions{}).WithContext(ctx)); err != nil {
+	if err := r.c.api.Agent().UpdateTTLOpts(checkID(id), s.Output, string(s.Status),
+		(&api.QueryOptions{}).WithContext(ctx)); err != nil {
 		return err
 	}
 	if err := r.setMaintenance(ctx, id, s.Maintenance); err != nil {

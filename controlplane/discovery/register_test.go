@@ -30,7 +30,8 @@ func newClusterState() *clusterState {
 	c := &clusterState{leader: "m1", alive: map[string]bool{"m1": true, "m2": true}, nodes: map[string]discovery.Service{}}
 	for name, addr := range map[string]string{"n1": "198.51.100.1", "n2": "198.51.100.2"} {
 		c.nodes[name] = discovery.Service{
-			Name: "edgefleet-edge", Object: name, Address: addr, Tagged: map[string]string{"lan_ipv4": addr}, Port: 443, Tags: []string{"region-eu", "group-default"},
+			Name: "edgefleet-edge", Object: name, Address: addr, Tagged: map[string]string{"lan_ipv4": addr}, Port: 443,
+			Tags: []string{"region-eu", "group-default"},
 			Meta: map[string]string{"version": "1.0"}, Status: discovery.Passing, Output: "serves", Shared: true,
 		}
 	}
@@ -56,10 +57,15 @@ func (c *clusterState) inventory(member string) discovery.Inventory {
 	defer c.mu.Unlock()
 	in := discovery.Inventory{
 		IsLeader: c.leader == member, HasOtherLeader: c.leader != "" && c.leader != member,
-		Objects: map[string][]string{"edgefleet-controlplane": slices.Sorted(maps.Keys(c.alive)), "edgefleet-edge": slices.Sorted(maps.Keys(c.nodes))},
+		Objects: map[string][]string{
+			"edgefleet-controlplane": slices.Sorted(maps.Keys(c.alive)), "edgefleet-edge": slices.Sorted(maps.Keys(c.nodes)),
+		},
 	}
 	if c.alive[member] {
-		s := discovery.Service{Name: "edgefleet-controlplane", Object: member, Address: "192.0.2.1", Port: 8440, Status: discovery.Passing, Output: "ready"}
+		s := discovery.Service{
+			Name: "edgefleet-controlplane", Object: member, Address: "192.0.2.1", Port: 8440, Status: discovery.Passing,
+			Output: "ready",
+		}
 		if in.IsLeader {
 			s.Tags = []string{"leader"}
 		}
@@ -82,8 +88,10 @@ func (c *clusterState) run(t *testing.T, member string, o discovery.Options) *re
 	t.Helper()
 	r := &registrar{done: make(chan error, 1)}
 	r.Registrar = discovery.NewRegistrar(open(t, o), discovery.RegistrarOptions{
-		Cluster: "c-1", Member: fleet.MemberID(member), TTL: 5 * time.Second, DeregisterAfter: time.Minute, Step: 50 * time.Millisecond, Now: time.Now,
-		Inventory: func() discovery.Inventory { return c.inventory(member) }, Changed: func(ctx context.Context) { <-ctx.Done() },
+		Cluster: "c-1", Member: fleet.MemberID(member), TTL: 5 * time.Second, DeregisterAfter: time.Minute,
+		Step: 50 * time.Millisecond, Now: time.Now,
+		Inventory: func() discovery.Inventory { return c.inventory(member) },
+		Changed:   func(ctx context.Context) { <-ctx.Done() },
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	r.stopRun = sync.OnceFunc(func() {
@@ -120,7 +128,8 @@ func TestRegistrar_FollowsHealth(t *testing.T) {
 	if err != nil || len(entries) != 2 {
 		t.Fatal(len(entries), err)
 	}
-	if e := entries[0].Service; e.Address != "198.51.100.1" || e.Port != 443 || e.Meta["version"] != "1.0" || e.TaggedAddresses["lan_ipv4"].Address != "198.51.100.1" {
+	if e := entries[0].Service; e.Address != "198.51.100.1" || e.Port != 443 || e.Meta["version"] != "1.0" ||
+		e.TaggedAddresses["lan_ipv4"].Address != "198.51.100.1" {
 		t.Errorf("%+v", e)
 	}
 
@@ -182,12 +191,15 @@ func TestRegistrar_LeaderHandover(t *testing.T) {
 	})
 	ownedBy := func(name string) bool {
 		at, err := s.API.Agent().Services()
-		return err == nil && at["edgefleet-edge-c-1-n1"].Meta["edgefleet_member"] == name && at["edgefleet-edge-c-1-n2"].Meta["edgefleet_member"] == name
+		return err == nil && at["edgefleet-edge-c-1-n1"].Meta["edgefleet_member"] == name &&
+			at["edgefleet-edge-c-1-n2"].Meta["edgefleet_member"] == name
 	}
 	c.change(func() { c.leader = "" })
 	c.change(func() { c.leader = "m2" })
 	eventually(t, "the new leader owns the node registrations", func() bool { return ownedBy("m2") })
-	eventually(t, "the old leader has released them", func() bool { return first.Registered() == 1 && second.Registered() == 3 })
+	eventually(t, "the old leader has released them", func() bool {
+		return first.Registered() == 1 && second.Registered() == 3
+	})
 	leaders, _, err := s.API.Health().Service("edgefleet-controlplane", "leader", true, nil)
 	if err != nil || len(leaders) != 1 || leaders[0].Service.Meta["edgefleet_object"] != "m2" {
 		t.Errorf("leaders %v %v", leaders, err)
@@ -215,8 +227,11 @@ func TestRegistrar_SweepsOrphans(t *testing.T) {
 	second.stopRun() // simulates a crash without deregistration
 	if _, err := s.API.Catalog().Register(&api.CatalogRegistration{
 		Node: "lost-host", Address: "192.0.2.99",
-		Service: &api.AgentService{ID: "edgefleet-edge-c-1-n9", Service: "edgefleet-edge", Meta: map[string]string{"edgefleet_cluster": "c-1", "edgefleet_object": "n9", "edgefleet_member": "m9"}},
-		Check:   &api.AgentCheck{CheckID: "service:n9", ServiceID: "edgefleet-edge-c-1-n9", Status: api.HealthCritical},
+		Service: &api.AgentService{
+			ID: "edgefleet-edge-c-1-n9", Service: "edgefleet-edge",
+			Meta: map[string]string{"edgefleet_cluster": "c-1", "edgefleet_object": "n9", "edgefleet_member": "m9"},
+		},
+		Check: &api.AgentCheck{CheckID: "service:n9", ServiceID: "edgefleet-edge-c-1-n9", Status: api.HealthCritical},
 	}, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -63,7 +63,8 @@ func LookupSeeds(ctx context.Context, entries []string, o Options, service, self
 		case findErr != nil:
 			err = fmt.Errorf("look up members in Consul at %s: %w", o.Address, findErr)
 		case len(found) == 0:
-			err = fleet.NewError(fleet.ErrNotFound, "retry_join", "no members are registered in Consul at %s (service %s)", o.Address, service)
+			err = fleet.NewError(fleet.ErrNotFound, "retry_join",
+				"no members are registered in Consul at %s (service %s)", o.Address, service)
 		}
 		addrs = append(addrs, found...)
 	}

@@ -35,7 +35,8 @@ func httpClient(o Options) (*http.Client, error) {
 		}
 		t.TLSClientConfig.RootCAs = x509.NewCertPool()
 		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fleet.Invalid("consul.ca_file", "%s contains no PEM certificate: use the CA that signed the agent certificates", o.CAFile)
+			return nil, fleet.Invalid("consul.ca_file",
+				"%s contains no PEM certificate: use the CA that signed the agent certificates", o.CAFile)
 		}
 	}
 	if o.CertFile != "" {
@@ -89,7 +90,8 @@ func readToken(path string) (string, error) {
 	}
 	token := strings.TrimSpace(string(b))
 	if token == "" || len(b) > maxToken || strings.ContainsAny(token, "\r\n") {
-		return "", fleet.Invalid("consul.token_file", "%s contains no valid ACL token: the file must contain only the token's SecretID", path)
+		return "", fleet.Invalid("consul.token_file",
+			"%s contains no valid ACL token: the file must contain only the token's SecretID", path)
 	}
 	return token, nil
 }

@@ -65,7 +65,9 @@ func (c *Consul) Members(ctx context.Context, service string) ([]string, error) 
 }
 
 // watch repeats a blocking query until ctx is done.
-func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOptions) (*api.QueryMeta, error), failed func(error)) {
+func (c *Consul) watch(
+	ctx context.Context, op string, query func(*api.QueryOptions) (*api.QueryMeta, error), failed func(error),
+) {
 	var index uint64
 	backoff := c.newBackoff()
 	for ctx.Err() == nil {

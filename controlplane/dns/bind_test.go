@@ -184,7 +184,9 @@ func newMutableSource() *mutableSource {
 	m := &mutableSource{serial: 4294967293, issued: map[string]bool{}} // about to wrap around
 	m.change(func(f *fixed) {
 		f.caa = []string{"ca.example; accounturi=https://ca.example/acct/1"}
-		f.labels = map[string][]dns.Edge{"abc": {edge(10, "198.51.100.7", "2001:db8::7"), edge(1, "198.51.100.8")}, "def": {edge(10, "198.51.100.9")}}
+		f.labels = map[string][]dns.Edge{
+			"abc": {edge(10, "198.51.100.7", "2001:db8::7"), edge(1, "198.51.100.8")}, "def": {edge(10, "198.51.100.9")},
+		}
 		f.dcv = map[string][]string{"abc": {"token-1"}}
 	})
 	return m
@@ -194,7 +196,8 @@ func TestTransfer_BINDSecondary(t *testing.T) {
 	src, bind := newMutableSource(), freePort(t)
 	s := start(t, dns.Options{Source: src, Secondaries: []dns.Secondary{{Addr: bind, Key: key(t)}}})
 	startBIND(t, bind, fmt.Sprintf(`server 127.0.0.1 { keys { transfer; }; };
-zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer; }; file "edge.db"; };`, s.Addr().Port()), map[string]string{})
+zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer; }; file "edge.db"; };`,
+		s.Addr().Port()), map[string]string{})
 
 	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
 	for _, tc := range []struct {
@@ -205,7 +208,10 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 		{"abc.edge.example.", mdns.TypeAAAA, []string{"20 2001:db8::7"}},
 		{"abc.edge.example.", mdns.TypeCAA, []string{`20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`}},
 		{"abc.dcv.edge.example.", mdns.TypeTXT, []string{`1 "token-1"`}},
-		{"edge.example.", mdns.TypeNS, []string{"3600 m1.ns.edge.example.", "3600 m2.ns.edge.example.", "3600 ns.example.net."}},
+		{
+			"edge.example.", mdns.TypeNS,
+			[]string{"3600 m1.ns.edge.example.", "3600 m2.ns.edge.example.", "3600 ns.example.net."},
+		},
 		{"m2.ns.edge.example.", mdns.TypeAAAA, []string{"3600 2001:db8::2"}},
 		{"gone.edge.example.", mdns.TypeA, []string{"NXDOMAIN"}},
 	} {
@@ -230,7 +236,8 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 	}
 	short, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if err := dns.Await(short, servers, name, "none"); !errors.Is(err, fleet.ErrTimeout) || !strings.Contains(err.Error(), bind.String()) {
+	if err := dns.Await(short, servers, name, "none"); !errors.Is(err, fleet.ErrTimeout) ||
+		!strings.Contains(err.Error(), bind.String()) {
 		t.Errorf("Await() for a missing record = %v, want ErrTimeout", err)
 	}
 
@@ -253,22 +260,78 @@ func TestTransfer_Authorization(t *testing.T) {
 		words       []string
 		noRecords   bool
 	}{
-		{"valid key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "TSIG", "NOERROR", "(messages"}, false},
+		{
+			"valid key",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"axfr", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"198.51.100.7", "TSIG", "NOERROR", "(messages"},
+			false,
+		},
 		{"no key", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr"}, []string{"Transfer failed"}, true},
-		{"wrong secret", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + otherSecret}, []string{"Transfer failed"}, true},
-		{"wrong algorithm", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"axfr", "-y", "hmac-sha512:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"key of another secondary", []dns.Secondary{{Addr: elsewhere, Key: transfer}}, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"no secondaries configured", nil, []string{"axfr", "-y", "hmac-sha256:transfer:" + secret}, []string{"Transfer failed"}, true},
-		{"IXFR falls back to a full transfer", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=1", "-y", "hmac-sha256:transfer:" + secret}, []string{"198.51.100.7", "NOERROR"}, false},
-		{"IXFR at the current serial", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"ixfr=42", "-y", "hmac-sha256:transfer:" + secret}, []string{"SOA"}, true},
-		{"signed query", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + secret}, []string{"TSIG", "NOERROR", "hostmaster"}, true},
-		{"invalid signature", []dns.Secondary{{Addr: here, Key: transfer}}, []string{"soa", "-y", "hmac-sha256:transfer:" + otherSecret}, []string{"NOTAUTH"}, true},
+		{
+			"wrong secret",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"axfr", "-y", "hmac-sha256:transfer:" + otherSecret},
+			[]string{"Transfer failed"},
+			true,
+		},
+		{
+			"wrong algorithm",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"axfr", "-y", "hmac-sha512:transfer:" + secret},
+			[]string{"Transfer failed"},
+			true,
+		},
+		{
+			"key of another secondary",
+			[]dns.Secondary{{Addr: elsewhere, Key: transfer}},
+			[]string{"axfr", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"Transfer failed"},
+			true,
+		},
+		{
+			"no secondaries configured", nil,
+			[]string{"axfr", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"Transfer failed"},
+			true,
+		},
+		{
+			"IXFR falls back to a full transfer",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"ixfr=1", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"198.51.100.7", "NOERROR"},
+			false,
+		},
+		{
+			"IXFR at the current serial",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"ixfr=42", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"SOA"},
+			true,
+		},
+		{
+			"signed query",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"soa", "-y", "hmac-sha256:transfer:" + secret},
+			[]string{"TSIG", "NOERROR", "hostmaster"},
+			true,
+		},
+		{
+			"invalid signature",
+			[]dns.Secondary{{Addr: here, Key: transfer}},
+			[]string{"soa", "-y", "hmac-sha256:transfer:" + otherSecret},
+			[]string{"NOTAUTH"},
+			true,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			src := content()
 			delete(src.labels, "panics")
 			s := start(t, dns.Options{Source: src, Secondaries: tc.secondaries})
-			args := append([]string{"+tcp", "+tries=1", "+time=10", "+multiline", "+nocrypto", "+comments", "+stats", "@127.0.0.1", "-p", fmt.Sprint(s.Addr().Port()), "edge.example"}, tc.args...)
+			args := append([]string{
+				"+tcp", "+tries=1", "+time=10", "+multiline", "+nocrypto", "+comments", "+stats", "@127.0.0.1", "-p",
+				fmt.Sprint(s.Addr().Port()), "edge.example",
+			}, tc.args...)
 			// the output is more informative than the exit code
 			out, _ := exec.CommandContext(t.Context(), dig, args...).CombinedOutput()
 			text := string(out)
@@ -300,7 +363,9 @@ func TestPush_BINDPrimary(t *testing.T) {
 	src.issued["old"] = true // label of a deleted host
 	src.mu.Unlock()
 	k := key(t)
-	p := &dns.Push{Source: src, Server: bind, Key: k, TTL: dns.DefaultTTL, Interval: time.Second, Logger: slog.New(slog.DiscardHandler)}
+	p := &dns.Push{
+		Source: src, Server: bind, Key: k, TTL: dns.DefaultTTL, Interval: time.Second, Logger: slog.New(slog.DiscardHandler),
+	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
@@ -312,9 +377,12 @@ func TestPush_BINDPrimary(t *testing.T) {
 	})
 	eventually(t, "an error while the primary is down", func() bool { return p.Status().Err != nil })
 
-	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-update { key transfer; }; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
+	startBIND(t, bind,
+		`zone "edge.example" { type primary; file "edge.db"; allow-update { key transfer; }; allow-transfer { key transfer; }; };`,
+		map[string]string{"edge.db": primaryZone})
 	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeA, "20 198.51.100.7", "20 198.51.100.8")
-	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeCAA, `20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`)
+	waitForRecords(t, bind, "abc.edge.example.", mdns.TypeCAA,
+		`20 0 issue "ca.example; accounturi=https://ca.example/acct/1"`)
 	waitForRecords(t, bind, "abc.dcv.edge.example.", mdns.TypeTXT, `1 "token-1"`)
 	waitForRecords(t, bind, "old.edge.example.", mdns.TypeA, "NXDOMAIN")
 	eventually(t, "no error", func() bool { return p.Status().Err == nil })
@@ -340,7 +408,10 @@ func TestPush_BINDPrimary(t *testing.T) {
 
 	// External changes to managed records are reverted.
 	m := new(mdns.Msg).SetUpdate("edge.example.")
-	for _, text := range []string{"abc.edge.example. 20 IN A 203.0.113.66", "def.edge.example. 20 IN A 203.0.113.66", "their.edge.example. 300 IN A 203.0.113.5"} {
+	for _, text := range []string{
+		"abc.edge.example. 20 IN A 203.0.113.66", "def.edge.example. 20 IN A 203.0.113.66",
+		"their.edge.example. 300 IN A 203.0.113.5",
+	} {
 		rr, err := mdns.NewRR(text)
 		if err != nil {
 			t.Fatal(err)
@@ -362,14 +433,19 @@ var eventually = testenv.Poller{Timeout: time.Minute, Interval: 20 * time.Millis
 
 func TestPush_ReportsRejectedUpdate(t *testing.T) {
 	bind := freePort(t)
-	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-transfer { key transfer; }; };`, map[string]string{"edge.db": primaryZone})
-	p := &dns.Push{Source: newMutableSource(), Server: bind, Key: key(t), TTL: dns.DefaultTTL, Interval: time.Second, Logger: slog.New(slog.DiscardHandler)}
+	startBIND(t, bind, `zone "edge.example" { type primary; file "edge.db"; allow-transfer { key transfer; }; };`,
+		map[string]string{"edge.db": primaryZone})
+	p := &dns.Push{
+		Source: newMutableSource(), Server: bind, Key: key(t), TTL: dns.DefaultTTL, Interval: time.Second,
+		Logger: slog.New(slog.DiscardHandler),
+	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
 	eventually(t, "a rejected update", func() bool {
 		err := p.Status().Err
-		return err != nil && strings.Contains(err.Error(), "REFUSED") && strings.Contains(err.Error(), "allows updates with key transfer.")
+		return err != nil && strings.Contains(err.Error(), "REFUSED") && strings.Contains(err.Error(),
+			"allows updates with key transfer.")
 	})
 	cancel()
 	if err := <-done; err != nil {

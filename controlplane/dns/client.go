@@ -37,7 +37,8 @@ func QueryZone(ctx context.Context, network, addr string, zone fleet.HostName) (
 			return out, fmt.Errorf("query %s: %w", dns.TypeToString[typ], err)
 		}
 		if m.Rcode != dns.RcodeSuccess || !m.Authoritative || len(m.Answer) == 0 {
-			return out, fleet.NewError(fleet.ErrUnavailable, "", "no authoritative answer (%s) for %s", dns.RcodeToString[m.Rcode], dns.TypeToString[typ])
+			return out, fleet.NewError(fleet.ErrUnavailable, "", "no authoritative answer (%s) for %s",
+				dns.RcodeToString[m.Rcode], dns.TypeToString[typ])
 		}
 		for _, rr := range m.Answer {
 			switch rr := rr.(type) {
@@ -66,7 +67,9 @@ func Await(ctx context.Context, servers []string, name, value string) error {
 					return nil
 				}
 				if !retry.Sleep(ctx, awaitPollInterval) {
-					return fleet.NewError(fleet.ErrTimeout, "challenge", "name server %s does not have the TXT record for %s yet: check its transfers or updates with 'fleetctl dns zone check'", addr, name)
+					return fleet.NewError(fleet.ErrTimeout, "challenge",
+						"name server %s does not have the TXT record for %s yet: check its transfers or updates with "+
+							"'fleetctl dns zone check'", addr, name)
 				}
 			}
 		})

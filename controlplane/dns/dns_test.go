@@ -82,7 +82,10 @@ func content() fixed {
 			"empty": nil,
 			"many":  many(40),
 		},
-		dcv: map[string][]string{"abc": {"token-value", strings.Repeat("x", 300)}, "empty": nil, "big": slices.Repeat([]string{strings.Repeat("y", 200)}, 30)},
+		dcv: map[string][]string{
+			"abc": {"token-value", strings.Repeat("x", 300)}, "empty": nil,
+			"big": slices.Repeat([]string{strings.Repeat("y", 200)}, 30),
+		},
 	}
 }
 
@@ -138,7 +141,8 @@ func show(m *mdns.Msg) []string {
 	for name, section := range map[string][]mdns.RR{"an": m.Answer, "ns": m.Ns, "ar": m.Extra} {
 		for _, rr := range section {
 			if rr.Header().Rrtype != mdns.TypeOPT {
-				out = append(out, fmt.Sprintf("%s %s %s %s", name, rr.Header().Name, mdns.TypeToString[rr.Header().Rrtype], strings.TrimPrefix(rr.String(), rr.Header().String())))
+				out = append(out, fmt.Sprintf("%s %s %s %s", name, rr.Header().Name,
+					mdns.TypeToString[rr.Header().Rrtype], strings.TrimPrefix(rr.String(), rr.Header().String())))
 			}
 		}
 	}
@@ -154,15 +158,25 @@ func TestAnswers(t *testing.T) {
 		qtype       uint16
 		want        []string
 	}{
-		{"A record of a label", "abc.edge.example.", mdns.TypeA, []string{"NOERROR aa", "an abc.edge.example. A 198.51.100.7"}},
-		{"AAAA record of a label", "abc.edge.example.", mdns.TypeAAAA, []string{"NOERROR aa", "an abc.edge.example. AAAA 2001:db8::7"}},
-		{"question case is preserved", "aBc.EDGE.example.", mdns.TypeA, []string{"NOERROR aa", "an aBc.EDGE.example. A 198.51.100.7"}},
+		{
+			"A record of a label", "abc.edge.example.", mdns.TypeA,
+			[]string{"NOERROR aa", "an abc.edge.example. A 198.51.100.7"},
+		},
+		{
+			"AAAA record of a label", "abc.edge.example.", mdns.TypeAAAA,
+			[]string{"NOERROR aa", "an abc.edge.example. AAAA 2001:db8::7"},
+		},
+		{
+			"question case is preserved", "aBc.EDGE.example.", mdns.TypeA,
+			[]string{"NOERROR aa", "an aBc.EDGE.example. A 198.51.100.7"},
+		},
 		{"type that a label does not have", "abc.edge.example.", mdns.TypeMX, []string{"NOERROR aa", negative}},
 		{"label without healthy edges exists", "empty.edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
 		{"label that was never issued", "nope.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
 		{"name below a label", "x.abc.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
 		{"challenge records", "abc.dcv.edge.example.", mdns.TypeTXT, []string{
-			"NOERROR aa", `an abc.dcv.edge.example. TXT "token-value"`, `an abc.dcv.edge.example. TXT "` + strings.Repeat("x", 255) + `" "` + strings.Repeat("x", 45) + `"`,
+			"NOERROR aa", `an abc.dcv.edge.example. TXT "token-value"`,
+			`an abc.dcv.edge.example. TXT "` + strings.Repeat("x", 255) + `" "` + strings.Repeat("x", 45) + `"`,
 		}},
 		{"no challenge is pending", "empty.dcv.edge.example.", mdns.TypeTXT, []string{"NOERROR aa", negative}},
 		{"DCV name has no address", "abc.dcv.edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
@@ -170,11 +184,16 @@ func TestAnswers(t *testing.T) {
 		{"parent of DCV names exists", "dcv.edge.example.", mdns.TypeTXT, []string{"NOERROR aa", negative}},
 		{"the SOA", "edge.example.", mdns.TypeSOA, []string{"NOERROR aa", "an " + negative[3:]}},
 		{"name servers with their addresses", "edge.example.", mdns.TypeNS, []string{
-			"NOERROR aa", "an edge.example. NS m1.ns.edge.example.", "an edge.example. NS m2.ns.edge.example.", "an edge.example. NS ns.example.net.",
-			"ar m1.ns.edge.example. A 192.0.2.1", "ar m2.ns.edge.example. A 192.0.2.2", "ar m2.ns.edge.example. AAAA 2001:db8::2",
+			"NOERROR aa", "an edge.example. NS m1.ns.edge.example.", "an edge.example. NS m2.ns.edge.example.",
+			"an edge.example. NS ns.example.net.",
+			"ar m1.ns.edge.example. A 192.0.2.1", "ar m2.ns.edge.example. A 192.0.2.2",
+			"ar m2.ns.edge.example. AAAA 2001:db8::2",
 		}},
 		{"apex has no address", "edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
-		{"address of a name server", "m2.ns.edge.example.", mdns.TypeAAAA, []string{"NOERROR aa", "an m2.ns.edge.example. AAAA 2001:db8::2"}},
+		{
+			"address of a name server", "m2.ns.edge.example.", mdns.TypeAAAA,
+			[]string{"NOERROR aa", "an m2.ns.edge.example. AAAA 2001:db8::2"},
+		},
 		{"parent of the name servers exists", "ns.edge.example.", mdns.TypeA, []string{"NOERROR aa", negative}},
 		{"unknown name server", "m9.ns.edge.example.", mdns.TypeA, []string{"NXDOMAIN aa", negative}},
 		{"no CAA is published where none is configured", "abc.edge.example.", mdns.TypeCAA, []string{"NOERROR aa", negative}},
@@ -227,7 +246,8 @@ func (uninitialized) Apex() dns.Apex { return dns.Apex{} }
 
 func TestAnswer_NoZone(t *testing.T) {
 	for _, name := range []string{".", "abc.edge.example."} {
-		if m := dns.Respond(uninitialized{content()}, question(name, mdns.TypeA), true); m.Rcode != mdns.RcodeRefused || m.Authoritative {
+		if m := dns.Respond(uninitialized{content()}, question(name, mdns.TypeA), true); m.Rcode != mdns.RcodeRefused ||
+			m.Authoritative {
 			t.Errorf("%s: %v", name, m)
 		}
 	}
@@ -310,7 +330,9 @@ func TestRateLimit_IsolatesClients(t *testing.T) {
 }
 
 func TestRateLimit_ExemptNetworks(t *testing.T) {
-	s := start(t, dns.Options{RateLimit: 1, MaxRate: 1, RateLimitExempt: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	s := start(t, dns.Options{
+		RateLimit: 1, MaxRate: 1, RateLimitExempt: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	})
 	for range 40 {
 		if m := exchange(t, s, "udp", question("abc.edge.example.", mdns.TypeA)); len(m.Answer) != 1 {
 			t.Fatalf("%v", m)
@@ -325,7 +347,8 @@ func TestListen_PortInUse(t *testing.T) {
 	}
 	defer func() { _ = taken.Close() }()
 	_, err = dns.Listen(dns.Options{Listen: taken.Addr().String(), Source: content(), Telemetry: observability.Discard()})
-	if !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "systemd-resolved") || !strings.Contains(err.Error(), taken.Addr().String()) {
+	if !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "systemd-resolved") ||
+		!strings.Contains(err.Error(), taken.Addr().String()) {
 		t.Errorf("%v", err)
 	}
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -333,7 +356,9 @@ func TestListen_PortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = udp.Close() }()
-	if _, err = dns.Listen(dns.Options{Listen: udp.LocalAddr().String(), Source: content(), Telemetry: observability.Discard()}); !errors.Is(err, fleet.ErrConflict) {
+	if _, err = dns.Listen(dns.Options{
+		Listen: udp.LocalAddr().String(), Source: content(), Telemetry: observability.Discard(),
+	}); !errors.Is(err, fleet.ErrConflict) {
 		t.Errorf("Listen() with the UDP port in use = %v, want ErrConflict", err)
 	}
 }
@@ -348,7 +373,8 @@ func TestAnswer_CAA(t *testing.T) {
 			c, _ := rr.(*mdns.CAA)
 			got = append(got, fmt.Sprint(c.Flag, " ", c.Tag, " ", c.Value))
 		}
-		if d := cmp.Diff([]string{"0 issue ca.example; accounturi=https://ca.example/acct/1", "0 issue other.example"}, got); d != "" {
+		if d := cmp.Diff([]string{"0 issue ca.example; accounturi=https://ca.example/acct/1", "0 issue other.example"},
+			got); d != "" {
 			t.Errorf("%s: %s", name, d)
 		}
 	}
@@ -371,7 +397,9 @@ func TestAnswer_StaleDCVFails(t *testing.T) {
 }
 
 func TestAnswer_Weights(t *testing.T) {
-	src := fixed{labels: map[string][]dns.Edge{"abc": {edge(100, "198.51.100.1"), edge(25, "198.51.100.2"), edge(1, "198.51.100.3")}}}
+	src := fixed{
+		labels: map[string][]dns.Edge{"abc": {edge(100, "198.51.100.1"), edge(25, "198.51.100.2"), edge(1, "198.51.100.3")}},
+	}
 	seen := map[string]int{}
 	const n = 4000
 	for range n {
@@ -395,7 +423,8 @@ func TestAnswer_Weights(t *testing.T) {
 // outside the zone.
 func FuzzAnswer(f *testing.F) {
 	for _, q := range []*mdns.Msg{
-		question("abc.edge.example.", mdns.TypeA), question("abc.dcv.edge.example.", mdns.TypeTXT), question("edge.example.", mdns.TypeNS),
+		question("abc.edge.example.", mdns.TypeA), question("abc.dcv.edge.example.", mdns.TypeTXT),
+		question("edge.example.", mdns.TypeNS),
 		question("many.edge.example.", mdns.TypeANY), question(".", mdns.TypeAXFR), new(mdns.Msg).SetUpdate("edge.example."),
 	} {
 		q.SetEdns0(1232, true)
@@ -432,7 +461,8 @@ func FuzzAnswer(f *testing.F) {
 		if m.Id != req.Id || !m.Response || m.RecursionAvailable {
 			t.Fatalf("header %+v", m.MsgHdr)
 		}
-		if len(req.Question) == 1 && m.Authoritative && !mdns.IsSubDomain("edge.example.", strings.ToLower(req.Question[0].Name)) {
+		if len(req.Question) == 1 && m.Authoritative && !mdns.IsSubDomain("edge.example.",
+			strings.ToLower(req.Question[0].Name)) {
 			t.Fatalf("authoritative for %s", req.Question[0].Name)
 		}
 	})

@@ -37,7 +37,10 @@ func checkFastPath(t *testing.T, src dns.Source, query []byte) bool {
 
 // text formats a message with its shuffled answer records sorted.
 func text(m *mdns.Msg) []string {
-	out := []string{fmt.Sprintf("%d %d %d %v %v %v %v %v %v", m.Id, m.Opcode, m.Rcode, m.Response, m.Authoritative, m.Truncated, m.RecursionDesired, m.CheckingDisabled, m.AuthenticatedData)}
+	out := []string{
+		fmt.Sprintf("%d %d %d %v %v %v %v %v %v", m.Id, m.Opcode, m.Rcode, m.Response, m.Authoritative, m.Truncated,
+			m.RecursionDesired, m.CheckingDisabled, m.AuthenticatedData),
+	}
 	for _, q := range m.Question {
 		out = append(out, q.String())
 	}
@@ -76,8 +79,14 @@ func TestFastPath_MatchesRegularPath(t *testing.T) {
 		{"mixed case", question("aBC.Edge.EXAMPLE.", mdns.TypeA), nil, true},
 		{"sixteen addresses", question("sixteen.edge.example.", mdns.TypeA), nil, true},
 		{"with EDNS", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.SetEdns0(4096, true) }, true},
-		{"CD and AD flags", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.CheckingDisabled, m.AuthenticatedData = true, true }, true},
-		{"without recursion", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.RecursionDesired = false }, true},
+		{
+			"CD and AD flags", question("abc.edge.example.", mdns.TypeA),
+			func(m *mdns.Msg) { m.CheckingDisabled, m.AuthenticatedData = true, true }, true,
+		},
+		{
+			"without recursion", question("abc.edge.example.", mdns.TypeA),
+			func(m *mdns.Msg) { m.RecursionDesired = false }, true,
+		},
 		{"too many addresses", question("many.edge.example.", mdns.TypeA), nil, false},
 		{"no address", question("empty.edge.example.", mdns.TypeA), nil, false},
 		{"unknown label", question("nobody.edge.example.", mdns.TypeA), nil, false},
@@ -91,10 +100,16 @@ func TestFastPath_MatchesRegularPath(t *testing.T) {
 			m.SetEdns0(4096, false)
 			m.IsEdns0().Option = []mdns.EDNS0{&mdns.EDNS0_COOKIE{Code: mdns.EDNS0COOKIE, Cookie: "0123456789abcdef"}}
 		}, false},
-		{"unknown EDNS version", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.SetEdns0(4096, false); m.IsEdns0().SetVersion(1) }, false},
+		{
+			"unknown EDNS version", question("abc.edge.example.", mdns.TypeA),
+			func(m *mdns.Msg) { m.SetEdns0(4096, false); m.IsEdns0().SetVersion(1) }, false,
+		},
 		{"an update", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.Opcode = mdns.OpcodeUpdate }, false},
 		{"response flag", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.Response = true }, false},
-		{"another class", question("abc.edge.example.", mdns.TypeA), func(m *mdns.Msg) { m.Question[0].Qclass = mdns.ClassCHAOS }, false},
+		{
+			"another class", question("abc.edge.example.", mdns.TypeA),
+			func(m *mdns.Msg) { m.Question[0].Qclass = mdns.ClassCHAOS }, false,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.change != nil {

@@ -36,7 +36,8 @@ const (
 
 // algorithms are the supported algorithms. MD5 and SHA-1 are excluded.
 var algorithms = map[string]string{
-	"hmac-sha224": dns.HmacSHA224, "hmac-sha256": dns.HmacSHA256, "hmac-sha384": dns.HmacSHA384, "hmac-sha512": dns.HmacSHA512,
+	"hmac-sha224": dns.HmacSHA224, "hmac-sha256": dns.HmacSHA256, "hmac-sha384": dns.HmacSHA384,
+	"hmac-sha512": dns.HmacSHA512,
 }
 
 // ReadKey reads a key file in tsig-keygen format. The file must not be accessible to other users.

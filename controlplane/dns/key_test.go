@@ -17,7 +17,10 @@ import (
 func TestParseKey(t *testing.T) {
 	for _, tc := range []struct{ name, text, wantErr string }{
 		{"tsig-keygen output", keyText("transfer"), ""},
-		{"single line with comments", "# a key\n// of ours\nkey Transfer. { secret " + secret + "; algorithm HMAC-SHA256; }", ""},
+		{
+			"single line with comments",
+			"# a key\n// of ours\nkey Transfer. { secret " + secret + "; algorithm HMAC-SHA256; }", "",
+		},
 		{"empty", "", "does not begin with"},
 		{"not a key", "options { directory \"/\"; };", "does not begin with"},
 		{"two keys", keyText("transfer") + keyText("b"), "exactly one complete key"},
@@ -37,7 +40,8 @@ func TestParseKey(t *testing.T) {
 				}
 				return
 			}
-			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.wantErr) || strings.Contains(err.Error(), secret) {
+			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.wantErr) ||
+				strings.Contains(err.Error(), secret) {
 				t.Errorf("ParseKey() = %v, want an error containing %q", err, tc.wantErr)
 			}
 		})
@@ -88,7 +92,11 @@ func BenchmarkAnswers(b *testing.B) {
 	for _, q := range []struct {
 		name, qname string
 		typ         uint16
-	}{{"address", "abc.edge.example.", mdns.TypeA}, {"many edges", "many.edge.example.", mdns.TypeA}, {"absent", "nope.edge.example.", mdns.TypeA}} {
+	}{
+		{"address", "abc.edge.example.", mdns.TypeA},
+		{"many edges", "many.edge.example.", mdns.TypeA},
+		{"absent", "nope.edge.example.", mdns.TypeA},
+	} {
 		req := question(q.qname, q.typ)
 		req.SetEdns0(1232, false)
 		wire, err := req.Pack()

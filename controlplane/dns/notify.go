@@ -100,7 +100,8 @@ func (n *notifier) notifyDue(ctx context.Context, todo []pendingNotify) {
 			}
 			todo[i].at = time.Now().Add(todo[i].backoff.Next())
 			if ctx.Err() == nil {
-				n.s.o.Telemetry.Logger.WarnContext(ctx, "failed to notify secondary, retrying", "secondary", n.peers[i].Addr, "err", err)
+				n.s.o.Telemetry.Logger.WarnContext(ctx, "failed to notify secondary, retrying", "secondary",
+					n.peers[i].Addr, "err", err)
 			}
 		})
 	}
@@ -119,7 +120,9 @@ func (n *notifier) notify(ctx context.Context, sec Secondary) (uint32, error) {
 	case err != nil:
 		return 0, fmt.Errorf("notify %s: %w", sec.Addr, err)
 	case r.Rcode != dns.RcodeSuccess:
-		return 0, fleet.NewError(fleet.ErrUnavailable, "", "%s answered NOTIFY with %s: check that it lists this member as a primary and uses the same key %s", sec.Addr, dns.RcodeToString[r.Rcode], sec.Key.Name)
+		return 0, fleet.NewError(fleet.ErrUnavailable, "",
+			"%s answered NOTIFY with %s: check that it lists this member as a primary and uses the same key %s",
+			sec.Addr, dns.RcodeToString[r.Rcode], sec.Key.Name)
 	}
 	return apex.Serial, nil
 }

@@ -144,7 +144,9 @@ func (p *Push) manages(rr dns.RR, apex Apex) bool {
 func (p *Push) fetch(ctx context.Context, apex Apex) (map[rrset][]dns.RR, error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(string(apex.Zone)))
 	m.SetTsig(p.Key.Name, p.Key.Algorithm, fudge, time.Now().Unix())
-	t := &dns.Transfer{TsigSecret: p.Key.secrets(), DialTimeout: pushTimeout, ReadTimeout: pushTimeout, WriteTimeout: pushTimeout}
+	t := &dns.Transfer{
+		TsigSecret: p.Key.secrets(), DialTimeout: pushTimeout, ReadTimeout: pushTimeout, WriteTimeout: pushTimeout,
+	}
 	envelopes, err := t.In(m, p.Server.String())
 	if err != nil {
 		return nil, fmt.Errorf("transfer %s from %s: %w", apex.Zone, p.Server, err)
@@ -156,7 +158,8 @@ func (p *Push) fetch(ctx context.Context, apex Apex) (map[rrset][]dns.RR, error)
 			err = errors.Join(err, e.Error)
 		}
 		if n += len(e.RR); n > maxPushed || ctx.Err() != nil {
-			err = errors.Join(err, ctx.Err(), fleet.NewError(fleet.ErrTooLarge, "", "the transfer exceeded %d records or was interrupted", maxPushed))
+			err = errors.Join(err, ctx.Err(),
+				fleet.NewError(fleet.ErrTooLarge, "", "the transfer exceeded %d records or was interrupted", maxPushed))
 			_ = t.Close() // abort the transfer
 			break
 		}
@@ -168,7 +171,8 @@ func (p *Push) fetch(ctx context.Context, apex Apex) (map[rrset][]dns.RR, error)
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("transfer %s from %s: %w; check that it allows transfers with key %s", apex.Zone, p.Server, err, p.Key.Name)
+		return nil, fmt.Errorf("transfer %s from %s: %w; check that it allows transfers with key %s", apex.Zone,
+			p.Server, err, p.Key.Name)
 	}
 	return out, nil
 }
@@ -227,9 +231,12 @@ func (p *Push) send(ctx context.Context, m *dns.Msg) error {
 	case err != nil:
 		return fmt.Errorf("update %s: %w", p.Server, err)
 	case r.Rcode != dns.RcodeSuccess:
-		return fleet.NewError(fleet.ErrDenied, "", "%s answered an update with %s: check that it is the zone's primary and allows updates with key %s", p.Server, dns.RcodeToString[r.Rcode], p.Key.Name)
+		return fleet.NewError(fleet.ErrDenied, "",
+			"%s answered an update with %s: check that it is the zone's primary and allows updates with key %s",
+			p.Server, dns.RcodeToString[r.Rcode], p.Key.Name)
 	case r.IsTsig() == nil:
-		return fleet.NewError(fleet.ErrDenied, "", "%s did not sign its update response: the connection may be intercepted", p.Server)
+		return fleet.NewError(fleet.ErrDenied, "",
+			"%s did not sign its update response: the connection may be intercepted", p.Server)
 	}
 	return nil
 }

@@ -19,7 +19,9 @@ type Withdrawn = map[fleet.RegionName]*fleet.RegionWithdrawal
 // unless the set would be empty. If more than half of the eligible nodes are unhealthy, the panic threshold suspends
 // health-based removal. So many failures suggest a partition from the control plane, which does not stop nodes from
 // serving.
-func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn, bake time.Duration, now time.Time) (fleet.DNSSet, time.Time) {
+func Advance(
+	set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn, bake time.Duration, now time.Time,
+) (fleet.DNSSet, time.Time) {
 	p := newPlan(set, nodes, withdrawn)
 	next := fleet.DNSSet{Key: set.Key, Group: set.Group, Regions: set.Regions, Meta: set.Meta}
 	if 2*p.healthy < p.expected {
@@ -70,7 +72,8 @@ func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 				next.Nodes, next.Removed[i].Node = append(next.Nodes, o.Node), ""
 			}
 		}
-		if next.Removed = slices.DeleteFunc(next.Removed, func(o fleet.DNSRemoval) bool { return o.Node == "" }); len(next.Removed) == 0 {
+		if next.Removed = slices.DeleteFunc(next.Removed,
+			func(o fleet.DNSRemoval) bool { return o.Node == "" }); len(next.Removed) == 0 {
 			next.Removed = nil
 		}
 	}

@@ -59,7 +59,8 @@ func inDNS(s fleet.DNSSet) string {
 		words = append(words, w)
 	}
 	if s.Frozen != nil {
-		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Frozen.Healthy, s.Frozen.Expected, s.Frozen.Since.Sub(noon)))
+		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Frozen.Healthy, s.Frozen.Expected,
+			s.Frozen.Since.Sub(noon)))
 	}
 	return strings.Join(words, " ")
 }
@@ -86,7 +87,10 @@ func TestAdvance(t *testing.T) {
 		name  string
 		steps []step
 	}{
-		{"new nodes join immediately", []step{{0, "a b:new c:revoked", nil, "a", "a", "a"}, {time.Second, "a b", nil, "a b", "a", "a b"}}},
+		{
+			"new nodes join immediately",
+			[]step{{0, "a b:new c:revoked", nil, "a", "a", "a"}, {time.Second, "a b", nil, "a b", "a", "a b"}},
+		},
 		{"failed node is removed and bakes", []step{
 			{0, "a b c", nil, "a b c", "a b c", "a b c"},
 			{1 * time.Second, "a b:down c", nil, "a c -b:down", "a c", "a c"},
@@ -119,8 +123,14 @@ func TestAdvance(t *testing.T) {
 			{1 * time.Second, "a b:cordoned", nil, "a -b:cordoned", "a", "a"},
 			{2 * time.Second, "a b", nil, "a -b*17s", "a", "a"},
 		}},
-		{"locked node is removed immediately", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1 * time.Second, "a b:locked", nil, "a -b:locked", "a", "a"}}},
-		{"cordon of all nodes is ignored", []step{{0, "a", nil, "a", "a", "a"}, {time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"}}},
+		{
+			"locked node is removed immediately",
+			[]step{{0, "a b", nil, "a b", "a b", "a b"}, {1 * time.Second, "a b:locked", nil, "a -b:locked", "a", "a"}},
+		},
+		{
+			"cordon of all nodes is ignored",
+			[]step{{0, "a", nil, "a", "a", "a"}, {time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"}},
+		},
 		{"no bake for an empty set", []step{
 			{0, "a", nil, "a", "a", "a"},
 			{1 * time.Second, "a:cordoned", nil, "-a:cordoned", "a", "a"},
@@ -133,7 +143,10 @@ func TestAdvance(t *testing.T) {
 		}},
 		{"withdrawal of the only region is ignored", []step{{0, "b@us", us, "", "b", "b"}}},
 		{"forced withdrawal of the only region", []step{{0, "b@us", dns.Withdrawn{"us": {Forced: true}}, "", "", ""}}},
-		{"new set with a failed majority has all nodes", []step{{0, "a b:down c:down", nil, "a b c held(1/3 since 0s)", "a b c", "a b c"}}},
+		{
+			"new set with a failed majority has all nodes",
+			[]step{{0, "a b:down c:down", nil, "a b c held(1/3 since 0s)", "a b c", "a b c"}},
+		},
 		{"revoked node is dropped", []step{{0, "a b", nil, "a b", "a b", "a b"}, {1, "a b:revoked", nil, "a", "a", "a"}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -90,7 +90,8 @@ func Listen(o Options) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		o: o, limits: newLimiter(o.RateLimit, o.MaxRate, o.RateLimitExempt), queries: o.Telemetry.Counter("edgefleet_dns_queries_total"), outcomes: map[string]metric.AddOption{},
+		o: o, limits: newLimiter(o.RateLimit, o.MaxRate, o.RateLimitExempt),
+		queries: o.Telemetry.Counter("edgefleet_dns_queries_total"), outcomes: map[string]metric.AddOption{},
 		transfers: make(chan struct{}, maxTransfers), transfersDone: o.Telemetry.Counter("edgefleet_dns_transfers_total"),
 	}
 	for _, o := range []string{"panic", "dropped", "slipped", "nodata", "answered", "nxdomain", "refused", "malformed"} {
@@ -131,11 +132,13 @@ func anyPort(listen string) bool {
 func listenError(listen string, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fleet.NewError(fleet.ErrConflict, "dns_listen", "DNS address %s is in use by another process: stop it (for systemd-resolved, set DNSStubListener=no "+
-			"in /etc/systemd/resolved.conf and restart it) or set dns_listen to a public address of this machine", listen)
+		return fleet.NewError(fleet.ErrConflict, "dns_listen",
+			"DNS address %s is in use by another process: stop it (for systemd-resolved, set DNSStubListener=no "+
+				"in /etc/systemd/resolved.conf and restart it) or set dns_listen to a public address of this machine", listen)
 	case errors.Is(err, syscall.EACCES):
-		return fleet.NewError(fleet.ErrDenied, "dns_listen", "no permission to bind DNS address %s: run under the packaged systemd unit (CAP_NET_BIND_SERVICE) or "+
-			"set dns_listen to a port above 1023", listen)
+		return fleet.NewError(fleet.ErrDenied, "dns_listen",
+			"no permission to bind DNS address %s: run under the packaged systemd unit (CAP_NET_BIND_SERVICE) or "+
+				"set dns_listen to a port above 1023", listen)
 	}
 	return fmt.Errorf("listen for DNS on %s (dns_listen): %w", listen, err)
 }
@@ -147,7 +150,10 @@ func (s *Server) Addr() netip.AddrPort { return s.tcp.Addr().(*net.TCPAddr).Addr
 func (s *Server) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	servers := []*dns.Server{
-		{Listener: s.tcp, ReadTimeout: tcpTimeout, IdleTimeout: func() time.Duration { return tcpTimeout }, MaxTCPQueries: tcpQueries},
+		{
+			Listener: s.tcp, ReadTimeout: tcpTimeout, IdleTimeout: func() time.Duration { return tcpTimeout },
+			MaxTCPQueries: tcpQueries,
+		},
 	}
 	for _, c := range s.udp {
 		servers = append(servers, &dns.Server{PacketConn: &socket{UDPConn: c, server: s}, UDPSize: dns.DefaultMsgSize})
@@ -236,7 +242,8 @@ func (s *Server) serve(w dns.ResponseWriter, req *dns.Msg) {
 
 // isTransfer reports whether req is an AXFR or IXFR query.
 func isTransfer(req *dns.Msg) bool {
-	return req.Opcode == dns.OpcodeQuery && len(req.Question) == 1 && (req.Question[0].Qtype == dns.TypeAXFR || req.Question[0].Qtype == dns.TypeIXFR)
+	return req.Opcode == dns.OpcodeQuery && len(req.Question) == 1 && (req.Question[0].Qtype == dns.TypeAXFR ||
+		req.Question[0].Qtype == dns.TypeIXFR)
 }
 
 // answerSigned answers a query and signs the response if the query was signed, as secondaries require. An invalid

@@ -37,7 +37,8 @@ func (s *Server) verifyTSIG(w dns.ResponseWriter, req *dns.Msg) (key Key, attemp
 		return Key{}, false, false
 	}
 	for _, sec := range s.o.Secondaries {
-		if sec.Key.Name == dns.CanonicalName(t.Hdr.Name) && sec.Key.Algorithm == dns.CanonicalName(t.Algorithm) && w.TsigStatus() == nil {
+		if sec.Key.Name == dns.CanonicalName(t.Hdr.Name) && sec.Key.Algorithm == dns.CanonicalName(t.Algorithm) &&
+			w.TsigStatus() == nil {
 			return sec.Key, true, true
 		}
 	}
@@ -61,7 +62,8 @@ func (s *Server) transfer(ctx context.Context, w dns.ResponseWriter, req *dns.Ms
 	apex := s.o.Source.Apex()
 	m := new(dns.Msg)
 	m.SetReply(req)
-	if !ok || !s.mayTransfer(client, key) || apex.Zone == "" || !strings.EqualFold(req.Question[0].Name, dns.Fqdn(string(apex.Zone))) {
+	if !ok || !s.mayTransfer(client, key) || apex.Zone == "" ||
+		!strings.EqualFold(req.Question[0].Name, dns.Fqdn(string(apex.Zone))) {
 		m.Rcode = dns.RcodeRefused
 		s.reply(ctx, w, s.sign(m, key, ok))
 		s.o.Telemetry.Logger.DebugContext(ctx, "rejected zone transfer", "client", client, "signed", ok)

@@ -102,7 +102,8 @@ func (l *Loop) runningRestoreDrills() []fleet.Drill {
 
 // saveDrill stores d unless it was modified concurrently.
 func (l *Loop) saveDrill(ctx context.Context, d fleet.Drill) (fleet.Drill, error) {
-	result, err := l.Proposer.Propose(ctx, leader.Header("drill", l.Now()), command.DrillPut{Put: command.Put{IfRevision: d.Revision}, Drill: d})
+	result, err := l.Proposer.Propose(ctx, leader.Header("drill", l.Now()),
+		command.DrillPut{Put: command.Put{IfRevision: d.Revision}, Drill: d})
 	if saved, ok := result.(fleet.Drill); ok {
 		d = saved
 	}
@@ -124,7 +125,8 @@ func (l *Loop) runRestoreDrill(ctx context.Context, d fleet.Drill) error {
 		return nil //nolint:nilerr // the next leader marks the drill as interrupted
 	}
 	d.RTO, d.EndedAt = time.Since(start).Milliseconds(), l.Now()
-	if d.Target, d.RPO, d.Detail, d.State = result.from, result.rpo.Milliseconds(), result.detail, fleet.DrillPassed; err != nil {
+	if d.Target, d.RPO, d.Detail, d.State = result.from, result.rpo.Milliseconds(), result.detail,
+		fleet.DrillPassed; err != nil {
 		text := err.Error()
 		d.State, d.Detail = fleet.DrillFailed, text[:min(len(text), 500)]
 	}
@@ -186,7 +188,8 @@ func (l *Loop) testRestore(ctx context.Context, start time.Time) (out restoreRes
 		return out, err
 	}
 	loaded.State = nil
-	out.detail = fmt.Sprintf("index %d; state hash %s verified against the backup and after the restored member started", loaded.Envelope.Index, loaded.Envelope.StateHash)
+	out.detail = fmt.Sprintf("index %d; state hash %s verified against the backup and after the restored member started",
+		loaded.Envelope.Index, loaded.Envelope.StateHash)
 	return out, l.verifyRestored(ctx, dir, want)
 }
 
@@ -225,7 +228,8 @@ func (l *Loop) verifyRestored(ctx context.Context, dir datadir.Dir, want string)
 	}
 	store, allow := state.New(), mtls.MembersOnly(t.Cluster)
 	node, err := consensus.Open(consensus.Options{
-		Dir: dir.RaftDir(), Member: dir.Member, Bind: "127.0.0.1:0", Advertise: unusedAddr, FSM: fsm.New(store), Telemetry: observability.Discard(),
+		Dir: dir.RaftDir(), Member: dir.Member, Bind: "127.0.0.1:0", Advertise: unusedAddr, FSM: fsm.New(store),
+		Telemetry: observability.Discard(),
 		ServerTLS: t.RaftServerTLS(allow), ClientTLS: t.RaftClientTLS(allow),
 		ElectionTimeout: l.RaftTimeout, HeartbeatTimeout: l.RaftTimeout,
 	})
@@ -244,11 +248,13 @@ func (l *Loop) verifyRestored(ctx context.Context, dir datadir.Dir, want string)
 			return err
 		}
 		if got != want {
-			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the restored cluster has state hash %.12s, expected %.12s", got, want)
+			return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+				"the restored cluster has state hash %.12s, expected %.12s", got, want)
 		}
 		marker := fleet.Drill{ID: "drill-restored", Kind: fleet.DrillRestore, State: fleet.DrillPassed}
 		raft := membership.NewRaft(membership.RaftOptions{Node: node})
-		_, err = raft.Propose(ctx, leader.Header("drill", l.Now()), command.DrillPut{Put: command.Put{Create: true}, Drill: marker})
+		_, err = raft.Propose(ctx, leader.Header("drill", l.Now()),
+			command.DrillPut{Put: command.Put{Create: true}, Drill: marker})
 		return err
 	})
 	if err == nil && ctx.Err() != nil {

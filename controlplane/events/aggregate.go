@@ -37,7 +37,9 @@ var Measures = []string{"count", "blocked", "first", "last"}
 var steps = map[string]time.Duration{"minute": time.Minute, "hour": time.Hour, "day": 24 * time.Hour}
 
 // Fields lists the fields that events can be grouped and filtered by.
-var Fields = []string{"type", "host", "status", "node", "region", "client_ip", "method", "path", "point", "parameter", "response_status"}
+var Fields = []string{
+	"type", "host", "status", "node", "region", "client_ip", "method", "path", "point", "parameter", "response_status",
+}
 
 // Steps lists the time buckets that events can be grouped by.
 var Steps = []string{"minute", "hour", "day"}
@@ -122,7 +124,8 @@ func (s *Store) Aggregate(ctx context.Context, a Aggregation) (AggregatePage, er
 	for _, sh := range shards {
 		if err := sh.count(timeoutCtx, a, groups); err != nil {
 			if timeoutCtx.Err() != nil && ctx.Err() == nil {
-				return AggregatePage{}, fleet.NewError(fleet.ErrTooLarge, "time_range", "the aggregation takes longer than %s: use a shorter time range or more conditions", aggregateTimeout)
+				return AggregatePage{}, fleet.NewError(fleet.ErrTooLarge, "time_range",
+					"the aggregation takes longer than %s: use a shorter time range or more conditions", aggregateTimeout)
 			}
 			return AggregatePage{}, fmt.Errorf("count events of %s: %w", sh.name, s.engine.wrapErr(err))
 		}
@@ -187,7 +190,8 @@ func (a Aggregation) validate() error {
 		return fleet.Invalid("time_range", "the end of the time range is not after its start")
 	}
 	if len(a.Select) > len(Measures) || len(a.GroupBy) > maxParts || len(a.Where) > maxParts || len(a.OrderBy) > maxParts {
-		return fleet.Invalid("group_by", "too many terms: use at most %d fields, conditions and sort keys, and each measure once", maxParts)
+		return fleet.Invalid("group_by",
+			"too many terms: use at most %d fields, conditions and sort keys, and each measure once", maxParts)
 	}
 	for _, m := range a.Select {
 		if !slices.Contains(Measures, m) {
@@ -196,12 +200,14 @@ func (a Aggregation) validate() error {
 	}
 	for i, f := range a.GroupBy {
 		if !slices.Contains(Fields, f) && steps[f] == 0 || slices.Contains(a.GroupBy[:i], f) {
-			return fleet.Invalid("group_by", "%.50q is repeated or is not one of %s", f, strings.Join(append(slices.Clone(Fields), Steps...), ", "))
+			return fleet.Invalid("group_by", "%.50q is repeated or is not one of %s", f,
+				strings.Join(append(slices.Clone(Fields), Steps...), ", "))
 		}
 	}
 	for _, o := range a.OrderBy {
 		if !slices.Contains(a.GroupBy, o.By) && !slices.Contains(Measures, o.By) {
-			return fleet.Invalid("order_by", "%.50q is neither a grouped field nor one of %s", o.By, strings.Join(Measures, ", "))
+			return fleet.Invalid("order_by", "%.50q is neither a grouped field nor one of %s", o.By,
+				strings.Join(Measures, ", "))
 		}
 	}
 	for _, c := range a.Where {
@@ -217,10 +223,12 @@ func (c Condition) validate() error {
 		return fleet.Invalid("where", "%.50q is not one of %s", c.Field, strings.Join(Fields, ", "))
 	}
 	if !slices.Contains([]string{"eq", "in", "ne", "prefix"}, c.Op) || c.Op == "prefix" && c.Field == "response_status" {
-		return fleet.Invalid("where", "%.50q is not a valid operator for %s: use eq, in, ne or, for text fields, prefix", c.Op, c.Field)
+		return fleet.Invalid("where",
+			"%.50q is not a valid operator for %s: use eq, in, ne or, for text fields, prefix", c.Op, c.Field)
 	}
 	if len(c.Values) == 0 || len(c.Values) > maxValues || c.Op != "in" && len(c.Values) > 1 {
-		return fleet.Invalid("where", "%d values for %s %s: use one value, or up to %d with in", len(c.Values), c.Field, c.Op, maxValues)
+		return fleet.Invalid("where", "%d values for %s %s: use one value, or up to %d with in", len(c.Values), c.Field,
+			c.Op, maxValues)
 	}
 	for _, v := range c.Values {
 		if len(v) > maxValueSize {
@@ -269,7 +277,9 @@ func (sh shard) count(ctx context.Context, a Aggregation, groups map[string]*gro
 		keys += "CAST(" + f + " AS TEXT), "
 		by += ", " + strconv.Itoa(i+1)
 	}
-	text := "SELECT " + keys + "CAST(coalesce(sum(hits), 0) AS BIGINT), CAST(coalesce(sum(CASE WHEN status = 'blocked' THEN hits ELSE 0 END), 0) AS BIGINT), coalesce(min(time), 0), coalesce(max(time), 0) FROM events" + w.String()
+	text := "SELECT " + keys +
+		"CAST(coalesce(sum(hits), 0) AS BIGINT), CAST(coalesce(sum(CASE WHEN status = 'blocked' THEN hits ELSE 0 " +
+		"END), 0) AS BIGINT), coalesce(min(time), 0), coalesce(max(time), 0) FROM events" + w.String()
 	if by != "" {
 		text += " GROUP BY " + by[2:] + " LIMIT " + strconv.Itoa(MaxGroups+1)
 	}
@@ -302,7 +312,8 @@ func merge(groups map[string]*groupCounts, g groupCounts) error {
 	old := groups[key]
 	if old == nil {
 		if len(groups) >= MaxGroups {
-			return fleet.NewError(fleet.ErrTooLarge, "group_by", "more than %d groups: use a shorter time range, more conditions, or fewer fields", MaxGroups)
+			return fleet.NewError(fleet.ErrTooLarge, "group_by",
+				"more than %d groups: use a shorter time range, more conditions, or fewer fields", MaxGroups)
 		}
 		groups[key] = &g
 		return nil
@@ -381,14 +392,17 @@ func (a Aggregation) row(g *groupCounts) map[string]any {
 const maxSuspectEvents = 2_000
 
 // Suspects returns up to MaxLimit addresses that reach a trigger's threshold at now, most hits first.
-func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.TriggerSpec, now time.Time) ([]fleet.Suspect, error) {
+func (s *Store) Suspects(
+	ctx context.Context, tenant fleet.TenantID, t fleet.TriggerSpec, now time.Time,
+) ([]fleet.Suspect, error) {
 	where := []Condition{{Field: "type", Op: "in", Values: texts(countedTypes(t))}}
 	if len(t.Hosts) > 0 {
 		where = append(where, Condition{Field: "host", Op: "in", Values: texts(t.Hosts)})
 	}
 	page, err := s.Aggregate(ctx, Aggregation{
-		Tenant: tenant, Select: []string{"count"}, GroupBy: []string{"client_ip"}, Where: where, OrderBy: []Order{{By: "count", Desc: true}},
-		Since: now.Add(-t.Window()), Until: now.Add(fleet.MaxClockSkew), Limit: MaxLimit,
+		Tenant: tenant, Select: []string{"count"}, GroupBy: []string{"client_ip"}, Where: where,
+		OrderBy: []Order{{By: "count", Desc: true}},
+		Since:   now.Add(-t.Window()), Until: now.Add(fleet.MaxClockSkew), Limit: MaxLimit,
 	})
 	if err != nil {
 		return nil, err
@@ -419,7 +433,9 @@ func countedTypes(t fleet.TriggerSpec) []fleet.AttackType {
 	if len(t.AttackTypes) > 0 {
 		return t.AttackTypes
 	}
-	return slices.DeleteFunc(slices.Clone(fleet.AttackTypes), func(a fleet.AttackType) bool { return a == fleet.AttackBlockedSource || a == fleet.AttackInfoLeak })
+	return slices.DeleteFunc(slices.Clone(fleet.AttackTypes), func(a fleet.AttackType) bool {
+		return a == fleet.AttackBlockedSource || a == fleet.AttackInfoLeak
+	})
 }
 
 func texts[T ~string](list []T) []string {
@@ -431,7 +447,9 @@ func texts[T ~string](list []T) []string {
 }
 
 // countDistinct counts an address's distinct payloads or attack types, stopping at the threshold.
-func (s *Store) countDistinct(ctx context.Context, tenant fleet.TenantID, address string, t fleet.TriggerSpec, now time.Time) (int, error) {
+func (s *Store) countDistinct(
+	ctx context.Context, tenant fleet.TenantID, address string, t fleet.TriggerSpec, now time.Time,
+) (int, error) {
 	seen, types := map[string]bool{}, countedTypes(t)
 	q := Query{Tenant: tenant, Client: address, Since: now.Add(-t.Window()), Limit: MaxLimit}
 	for read := 0; read < maxSuspectEvents && len(seen) < t.Threshold; read += MaxLimit {

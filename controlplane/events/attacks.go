@@ -28,7 +28,8 @@ const attackGap = int64(fleet.AttackGap)
 func fragmentOf(ev fleet.Event) fragment {
 	at := ev.Time.UnixNano()
 	f := fragment{
-		group: ev.AttackGroup(), day: dayOf(ev.Time), first: at, last: at, tenant: columnText(string(ev.Tenant)), host: columnText(string(ev.Host)),
+		group: ev.AttackGroup(), day: dayOf(ev.Time), first: at, last: at, tenant: columnText(string(ev.Tenant)),
+		host: columnText(string(ev.Host)),
 		kind: columnText(string(ev.Type)), parameter: columnText(ev.Parameter), hits: int64(ev.Hits()),
 	}
 	if ev.Status == fleet.Blocked {
@@ -56,7 +57,8 @@ func (f fragment) join(g fragment) fragment {
 func (f fragment) attack() fleet.Attack {
 	first := time.Unix(0, f.first).UTC()
 	return fleet.Attack{
-		ID: fleet.NewAttackID(f.group, first), Tenant: fleet.TenantID(f.tenant), Host: fleet.HostName(f.host), Type: fleet.AttackType(f.kind), Parameter: f.parameter,
+		ID: fleet.NewAttackID(f.group, first), Tenant: fleet.TenantID(f.tenant), Host: fleet.HostName(f.host),
+		Type: fleet.AttackType(f.kind), Parameter: f.parameter,
 		First: first, Last: time.Unix(0, f.last).UTC(), Hits: uint64(max(0, f.hits)), Blocked: uint64(max(0, f.blocked)),
 	}
 }
@@ -69,7 +71,9 @@ func buildFragments(fresh []fleet.Event) (all []fragment) {
 		f := fragmentOf(ev)
 		byKey[key{f.group, f.day}] = append(byKey[key{f.group, f.day}], f)
 	}
-	keys := slices.SortedFunc(maps.Keys(byKey), func(a, b key) int { return slices.Compare([]string{a.day, a.group}, []string{b.day, b.group}) })
+	keys := slices.SortedFunc(maps.Keys(byKey), func(a, b key) int {
+		return slices.Compare([]string{a.day, a.group}, []string{b.day, b.group})
+	})
 	for _, k := range keys {
 		hits := byKey[k]
 		slices.SortFunc(hits, func(a, b fragment) int { return int(min(1, max(-1, a.first-b.first))) })
@@ -148,7 +152,9 @@ func joinAll(existing, fresh []fragment) (changed, deleted []fragment) {
 		}
 		all[k], dirty[k] = append(rest, f), append(flags, true)
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(all), func(a, b key) int { return slices.Compare([]string{a.day, a.group}, []string{b.day, b.group}) }) {
+	for _, k := range slices.SortedFunc(maps.Keys(all), func(a, b key) int {
+		return slices.Compare([]string{a.day, a.group}, []string{b.day, b.group})
+	}) {
 		for i, f := range all[k] {
 			if dirty[k][i] {
 				changed = append(changed, f)
@@ -175,7 +181,8 @@ func fragments(ctx context.Context, db querier, query string, args ...any) (all 
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
 		var f fragment
-		if err := rows.Scan(&f.group, &f.day, &f.first, &f.last, &f.tenant, &f.host, &f.kind, &f.parameter, &f.hits, &f.blocked); err != nil {
+		if err := rows.Scan(&f.group, &f.day, &f.first, &f.last, &f.tenant, &f.host, &f.kind, &f.parameter, &f.hits,
+			&f.blocked); err != nil {
 			return nil, err
 		}
 		all = append(all, f)
@@ -262,7 +269,8 @@ func (l *attackList) read(ctx context.Context, sh shard) error {
 		w.add(!l.q.Since.IsZero(), "last >= ?", l.q.Since.UnixNano())
 		w.add(!l.q.Until.IsZero(), "last < ?", l.q.Until.UnixNano())
 		w.add(l.c.Group != "", "(last, grp) < (?, ?)", l.c.Last, l.c.Group)
-		found, err := fragments(ctx, sh.db, "SELECT "+fragmentColumns+" FROM attacks"+w.String()+" ORDER BY last DESC, grp DESC LIMIT "+w.arg(MaxLimit), w.args...)
+		found, err := fragments(ctx, sh.db, "SELECT "+fragmentColumns+" FROM attacks"+w.String()+
+			" ORDER BY last DESC, grp DESC LIMIT "+w.arg(MaxLimit), w.args...)
 		if err != nil {
 			return err
 		}
@@ -303,7 +311,8 @@ func neighbors(ctx context.Context, shards []shard, f fragment, direction int64)
 		if sh.name != allDays && sh.name != next {
 			continue
 		}
-		return fragments(ctx, sh.db, "SELECT "+fragmentColumns+" FROM attacks WHERE grp = $1 AND day = $2 AND first <= $3 AND last >= $4",
+		return fragments(ctx, sh.db,
+			"SELECT "+fragmentColumns+" FROM attacks WHERE grp = $1 AND day = $2 AND first <= $3 AND last >= $4",
 			f.group, next, f.last+attackGap, f.first-attackGap)
 	}
 	return nil, nil
@@ -350,7 +359,9 @@ func (s *Store) attackAt(ctx context.Context, shards []shard, group string, at t
 		if sh.name != allDays && sh.name != dayOf(at) {
 			continue
 		}
-		found, err := fragments(ctx, sh.db, "SELECT "+fragmentColumns+" FROM attacks WHERE grp = $1 AND day = $2 AND first <= $3 AND last >= $4", group, dayOf(at), at.UnixNano(), at.UnixNano())
+		found, err := fragments(ctx, sh.db,
+			"SELECT "+fragmentColumns+" FROM attacks WHERE grp = $1 AND day = $2 AND first <= $3 AND last >= $4", group,
+			dayOf(at), at.UnixNano(), at.UnixNano())
 		if err != nil || len(found) == 0 {
 			return fragment{}, err
 		}

@@ -36,7 +36,8 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := decode("n1", again, window{now.Add(-DefaultRetention), now.Add(maxAhead)}); err != nil && len(again) <= fleet.MaxEventBytes {
+		if _, _, err := decode("n1", again, window{now.Add(-DefaultRetention), now.Add(maxAhead)}); err != nil &&
+			len(again) <= fleet.MaxEventBytes {
 			t.Fatalf("round trip rejected: %v", err)
 		}
 	})

@@ -78,7 +78,9 @@ type row struct {
 }
 
 // textColumns lists the text columns, starting with id.
-var textColumns = [...]string{"id", "tenant", "host", "type", "status", "node", "region", "client_ip", "method", "path", "point", "parameter"}
+var textColumns = [...]string{
+	"id", "tenant", "host", "type", "status", "node", "region", "client_ip", "method", "path", "point", "parameter",
+}
 
 // columns lists all columns in the order of row.args.
 var columns = strings.Join(textColumns[:], ", ") + ", time, response_status, hits, body"
@@ -87,7 +89,8 @@ func rowOf(ev fleet.Event) (row, error) {
 	body, err := json.Marshal(ev)
 	r := row{ev: ev, time: ev.Time.UnixNano(), status: int64(ev.ResponseStatus), hits: int64(ev.Hits()), body: body}
 	for i, t := range [...]string{
-		string(ev.ID), string(ev.Tenant), string(ev.Host), string(ev.Type), string(ev.Status), string(ev.NodeID), string(ev.Region), ev.ClientIP, ev.Method,
+		string(ev.ID), string(ev.Tenant), string(ev.Host), string(ev.Type), string(ev.Status), string(ev.NodeID),
+		string(ev.Region), ev.ClientIP, ev.Method,
 		ev.Path, ev.Point, ev.Parameter,
 	} {
 		r.texts[i] = columnText(t)

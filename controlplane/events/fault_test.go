@@ -39,7 +39,10 @@ func TestProjection_DiskFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	load(2000)
-	eventually(t, "the node spools unacknowledged events", func() bool { l := ledger(s); return l.Detected == 2100 && l.Spooled > 0 })
+	eventually(t, "the node spools unacknowledged events", func() bool {
+		l := ledger(s)
+		return l.Detected == 2100 && l.Spooled > 0
+	})
 	if got := ledger(s); got.Stored+got.Spooled != 2100 {
 		t.Errorf("%+v", got)
 	}
@@ -79,7 +82,8 @@ func TestProjection_NodeClockJump(t *testing.T) {
 	jump(0)
 	eventually(t, "the spool is empty", func() bool { l := ledger(s); return l.Detected == 300 && l.Spooled == 0 })
 	all, err := m.store.Ledger(t.Context(), events.LedgerQuery{})
-	if err != nil || len(all) != 1 || all[0].Stored != 250 || all[0].Detected != 300 || all[0].Dropped["time"] != 50 || !all[0].Balanced {
+	if err != nil || len(all) != 1 || all[0].Stored != 250 || all[0].Detected != 300 || all[0].Dropped["time"] != 50 ||
+		!all[0].Balanced {
 		t.Errorf("%+v, %v", all, err)
 	}
 	if got := scrape(t, m.tel, `edgefleet_events_rejected_total{reason="time"}`); got != "50" {

@@ -78,7 +78,9 @@ func (s *Store) Reject(ctx context.Context, evs ...fleet.Event) error {
 	}
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	err := s.engine.update(ctx, dayOf(s.o.Now()), func(tx *sql.Tx) error { return writeAccounts(ctx, tx, s.engine.dialect(), accounts) })
+	err := s.engine.update(ctx, dayOf(s.o.Now()), func(tx *sql.Tx) error {
+		return writeAccounts(ctx, tx, s.engine.dialect(), accounts)
+	})
 	if err != nil {
 		return fmt.Errorf("record rejected events: %w", s.engine.wrapErr(err))
 	}
@@ -90,7 +92,9 @@ func writeAccounts(ctx context.Context, tx *sql.Tx, d dialect, accounts map[acco
 	// Write in a fixed order, so that members sharing the tables do not deadlock.
 	for _, k := range slices.SortedFunc(maps.Keys(accounts), accountKey.compare) {
 		a := accounts[k]
-		rows = append(rows, []any{k.day, k.tenant, k.node, k.boot, int64(a.stored), int64(a.sampled), int64(a.base), int64(a.total), int64(a.last)})
+		rows = append(rows, []any{
+			k.day, k.tenant, k.node, k.boot, int64(a.stored), int64(a.sampled), int64(a.base), int64(a.total), int64(a.last),
+		})
 		for _, reason := range slices.Sorted(maps.Keys(a.dropped)) {
 			lost = append(lost, []any{k.day, k.tenant, k.node, k.boot, reason, int64(a.dropped[reason])})
 		}
@@ -98,7 +102,8 @@ func writeAccounts(ctx context.Context, tx *sql.Tx, d dialect, accounts map[acco
 	err := d.insert(ctx, tx, `INSERT INTO ledger (day, tenant, node, boot, stored, sampled, base, total, last)`, `
 		ON CONFLICT (tenant, node, boot, day) DO UPDATE SET stored = ledger.stored + excluded.stored, sampled = ledger.sampled + excluded.sampled,
 		base = CASE WHEN excluded.base < ledger.base THEN excluded.base ELSE ledger.base END,
-		total = CASE WHEN excluded.total > ledger.total THEN excluded.total ELSE ledger.total END, last = CASE WHEN excluded.last > ledger.last THEN excluded.last ELSE ledger.last END`, rows)
+		total = CASE WHEN excluded.total > ledger.total THEN excluded.total ELSE ledger.total END, last = CASE WHEN excluded.last > ledger.last THEN excluded.last ELSE ledger.last END`,
+		rows)
 	if err == nil {
 		err = d.insert(ctx, tx, `INSERT INTO lost (day, tenant, node, boot, reason, hits)`, `
 			ON CONFLICT (tenant, node, boot, day, reason) DO UPDATE SET hits = lost.hits + excluded.hits`, lost)
@@ -110,7 +115,8 @@ func writeAccounts(ctx context.Context, tx *sql.Tx, d dialect, accounts map[acco
 }
 
 func (k accountKey) compare(o accountKey) int {
-	return cmp.Or(cmp.Compare(k.tenant, o.tenant), cmp.Compare(k.node, o.node), cmp.Compare(k.boot, o.boot), cmp.Compare(k.day, o.day))
+	return cmp.Or(cmp.Compare(k.tenant, o.tenant), cmp.Compare(k.node, o.node), cmp.Compare(k.boot, o.boot),
+		cmp.Compare(k.day, o.day))
 }
 
 // reported holds the latest reported counts of nodes with spooled events.
@@ -223,7 +229,9 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 	var all []fleet.EventLedger
 	for _, k := range slices.SortedFunc(maps.Keys(accounts), accountKey.compare) {
 		if n := len(all); n == 0 || string(all[n-1].Tenant) != k.tenant || string(all[n-1].Node) != k.node {
-			all = append(all, fleet.EventLedger{Tenant: fleet.TenantID(k.tenant), Node: fleet.NodeID(k.node), Dropped: map[string]uint64{}})
+			all = append(all, fleet.EventLedger{
+				Tenant: fleet.TenantID(k.tenant), Node: fleet.NodeID(k.node), Dropped: map[string]uint64{},
+			})
 		}
 		accounts[k].addTo(&all[len(all)-1], totals[k], settled[bootKey{fleet.NodeID(k.node), k.boot}])
 	}
@@ -302,7 +310,8 @@ func (s *Store) settled(ctx context.Context, node fleet.NodeID) (map[bootKey]uin
 	if err != nil || s.Shared() {
 		return out, err
 	}
-	err = read(`SELECT node, boot, min(first) FROM missing WHERE $1 = '' OR node = $1 GROUP BY node, boot`, func(k bootKey, n uint64) { out[k] = min(out[k], n-1) })
+	err = read(`SELECT node, boot, min(first) FROM missing WHERE $1 = '' OR node = $1 GROUP BY node, boot`,
+		func(k bootKey, n uint64) { out[k] = min(out[k], n-1) })
 	return out, err
 }
 
@@ -321,14 +330,17 @@ func (s *Store) accounts(ctx context.Context, q LedgerQuery, limit int) (map[acc
 			return nil, err
 		}
 		if len(all) > limit {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "tenant", "more than %d ledger accounts: filter by tenant, node or a shorter time range", limit)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "tenant",
+				"more than %d ledger accounts: filter by tenant, node or a shorter time range", limit)
 		}
 	}
 	return all, nil
 }
 
 func (sh shard) ledger(ctx context.Context, w clauses, limit int, all map[accountKey]*account) error {
-	rows, err := sh.db.QueryContext(ctx, fmt.Sprintf("SELECT day, tenant, node, boot, stored, sampled, base, total, last FROM ledger%s LIMIT %d", w.String(), limit+1), w.args...)
+	rows, err := sh.db.QueryContext(ctx,
+		fmt.Sprintf("SELECT day, tenant, node, boot, stored, sampled, base, total, last FROM ledger%s LIMIT %d",
+			w.String(), limit+1), w.args...)
 	if err != nil {
 		return err
 	}
@@ -336,7 +348,8 @@ func (sh shard) ledger(ctx context.Context, w clauses, limit int, all map[accoun
 	for rows.Next() {
 		var k accountKey
 		var a account
-		if err := rows.Scan(&k.day, &k.tenant, &k.node, &k.boot, &a.stored, &a.sampled, &a.base, &a.total, &a.last); err != nil {
+		if err := rows.Scan(&k.day, &k.tenant, &k.node, &k.boot, &a.stored, &a.sampled, &a.base, &a.total,
+			&a.last); err != nil {
 			return err
 		}
 		all[k] = &a

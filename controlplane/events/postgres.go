@@ -79,7 +79,8 @@ func openPostgres(o Postgres, log *slog.Logger) (*postgres, error) {
 		"idle_in_transaction_session_timeout": "60000",
 	})
 	if c.TLSConfig == nil && !isLocal(c.Host) {
-		log.Warn("the connection to the event store's PostgreSQL is not encrypted: set sslmode=verify-full in its connection string", "host", c.Host)
+		log.Warn("the connection to the event store's PostgreSQL is not encrypted: set sslmode=verify-full in its "+
+			"connection string", "host", c.Host)
 	}
 	e := &postgres{
 		db: stdlib.OpenDB(*c), addr: net.JoinHostPort(c.Host, strconv.Itoa(int(c.Port))) + "/" + c.Database, log: log,
@@ -259,7 +260,8 @@ func insertRows(ctx context.Context, tx *sql.Tx, rows []row) (fresh []fleet.Even
 		cells[i] = r.args()
 	}
 	from, args := unnest(cells)
-	got, err := tx.QueryContext(ctx, "INSERT INTO events ("+columns+") SELECT * FROM "+from+" ON CONFLICT DO NOTHING RETURNING id", args...)
+	got, err := tx.QueryContext(ctx, "INSERT INTO events ("+columns+") SELECT * FROM "+from+
+		" ON CONFLICT DO NOTHING RETURNING id", args...)
 	if err != nil {
 		return nil, err
 	}
@@ -337,7 +339,8 @@ func (e *postgres) shards(string, string) (list []shard, release func()) {
 
 // prune drops the partitions and rows of the days before oldest.
 func (e *postgres) prune(ctx context.Context, oldest string) error {
-	rows, err := e.db.QueryContext(ctx, `SELECT c.relname FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid WHERE i.inhparent = 'events'::regclass`)
+	rows, err := e.db.QueryContext(ctx,
+		`SELECT c.relname FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid WHERE i.inhparent = 'events'::regclass`)
 	if err != nil {
 		return err
 	}
@@ -379,10 +382,12 @@ func (e *postgres) wrapErr(err error) error {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.As(err, &known):
 		return err
-	case errors.As(err, &pg) && !slices.Contains([]string{"08", "25", "28", "3D", "40", "42", "53", "55", "57", "58"}, pg.Code[:min(2, len(pg.Code))]):
+	case errors.As(err, &pg) && !slices.Contains([]string{"08", "25", "28", "3D", "40", "42", "53", "55", "57", "58"},
+		pg.Code[:min(2, len(pg.Code))]):
 		return err
 	}
-	return fleet.NewError(fleet.ErrUnavailable, "", "the event store (PostgreSQL at %s) is unavailable: %v; nodes keep their events until it recovers", e.addr, err)
+	return fleet.NewError(fleet.ErrUnavailable, "",
+		"the event store (PostgreSQL at %s) is unavailable: %v; nodes keep their events until it recovers", e.addr, err)
 }
 
 func (e *postgres) close() error { return e.db.Close() }
@@ -409,7 +414,9 @@ func (e *postgres) migrate(ctx context.Context) error {
 	if err := checkServer(ctx, tx); err != nil {
 		return err
 	}
-	for _, s := range []string{lockSchema, `CREATE TABLE IF NOT EXISTS edgefleet_schema (version bigint PRIMARY KEY, applied timestamptz NOT NULL DEFAULT now())`} {
+	for _, s := range []string{
+		lockSchema, `CREATE TABLE IF NOT EXISTS edgefleet_schema (version bigint PRIMARY KEY, applied timestamptz NOT NULL DEFAULT now())`,
+	} {
 		if _, err := tx.ExecContext(ctx, s); err != nil {
 			return err
 		}
@@ -419,7 +426,8 @@ func (e *postgres) migrate(ctx context.Context) error {
 		return err
 	}
 	if at > len(files) {
-		return fleet.NewError(fleet.ErrUnavailable, "", "the event store schema has version %d, but this member supports up to %d: upgrade the member", at, len(files))
+		return fleet.NewError(fleet.ErrUnavailable, "",
+			"the event store schema has version %d, but this member supports up to %d: upgrade the member", at, len(files))
 	}
 	for i, name := range files[at:] {
 		text, err := fs.ReadFile(migrations, name)
@@ -445,15 +453,18 @@ func (e *postgres) migrate(ctx context.Context) error {
 // checkServer rejects a server that is too old or could lose acknowledged writes.
 func checkServer(ctx context.Context, tx *sql.Tx) error {
 	var version, fsync string
-	err := errors.Join(tx.QueryRowContext(ctx, "SHOW server_version_num").Scan(&version), tx.QueryRowContext(ctx, "SHOW fsync").Scan(&fsync))
+	err := errors.Join(tx.QueryRowContext(ctx, "SHOW server_version_num").Scan(&version),
+		tx.QueryRowContext(ctx, "SHOW fsync").Scan(&fsync))
 	if err != nil {
 		return err
 	}
 	if n, err := strconv.Atoi(version); err != nil || n < oldestPostgres {
-		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's PostgreSQL has version number %s: it must be %d or newer", version, oldestPostgres)
+		return fleet.NewError(fleet.ErrUnavailable, "",
+			"the event store's PostgreSQL has version number %s: it must be %d or newer", version, oldestPostgres)
 	}
 	if fsync != "on" {
-		return fleet.NewError(fleet.ErrUnavailable, "", "the event store's PostgreSQL runs with fsync = %s and may lose acknowledged events: set fsync = on", fsync)
+		return fleet.NewError(fleet.ErrUnavailable, "",
+			"the event store's PostgreSQL runs with fsync = %s and may lose acknowledged events: set fsync = on", fsync)
 	}
 	return nil
 }

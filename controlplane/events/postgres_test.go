@@ -137,7 +137,8 @@ func testOutage(t *testing.T, p *storetest.Postgres) {
 	s := openStore(t, "", inPostgres(dsn)) // opens while the server is down
 	ev := storetest.Event("n1", "b1", 1, "acme", 0)
 	err := s.Put(t.Context(), []fleet.Event{ev})
-	if !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "nodes keep their events") || strings.Contains(err.Error(), "p@ss") || strings.Contains(err.Error(), "p%40ss") {
+	if !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "nodes keep their events") ||
+		strings.Contains(err.Error(), "p@ss") || strings.Contains(err.Error(), "p%40ss") {
 		t.Errorf("%v", err)
 	}
 	if _, err := s.Query(t.Context(), events.Query{}); !errors.Is(err, fleet.ErrUnavailable) {
@@ -146,7 +147,8 @@ func testOutage(t *testing.T, p *storetest.Postgres) {
 	p.Start(t)
 	eventually(t, "writes succeed", func() bool { return s.Put(t.Context(), []fleet.Event{ev}) == nil })
 	p.Kill()
-	if err := s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 2, "acme", 0)}); !errors.Is(err, fleet.ErrUnavailable) {
+	if err := s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 2, "acme", 0)}); !errors.Is(err,
+		fleet.ErrUnavailable) {
 		t.Errorf("killed while open: %v", err)
 	}
 	p.Start(t)
@@ -162,15 +164,18 @@ func testOutage(t *testing.T, p *storetest.Postgres) {
 func testRejected(t *testing.T, p *storetest.Postgres) {
 	dsn := p.DSN(t, "newer")
 	put(t, openStore(t, "", inPostgres(dsn)), storetest.Event("n1", "b1", 1, "acme", 0))
-	if n := count(t, dsn, "WITH more AS (INSERT INTO edgefleet_schema (version) VALUES (99) RETURNING version) SELECT version FROM more"); n != 99 {
+	if n := count(t, dsn,
+		"WITH more AS (INSERT INTO edgefleet_schema (version) VALUES (99) RETURNING version) SELECT version FROM more"); n != 99 {
 		t.Fatal(n)
 	}
 	s := openStore(t, "", inPostgres(dsn))
-	if err := s.Put(t.Context(), nil); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "upgrade the member") {
+	if err := s.Put(t.Context(), nil); !errors.Is(err, fleet.ErrUnavailable) ||
+		!strings.Contains(err.Error(), "upgrade the member") {
 		t.Errorf("%v", err)
 	}
 	for _, bad := range []string{"", "postgres://edgefleet:hunter2@[::1/x", "host='x password=hunter2"} {
-		if _, err := events.Open(events.Options{Postgres: &events.Postgres{DSN: bad}}); !errors.Is(err, fleet.ErrInvalid) || strings.Contains(fmt.Sprint(err), "hunter2") {
+		if _, err := events.Open(events.Options{Postgres: &events.Postgres{DSN: bad}}); !errors.Is(err,
+			fleet.ErrInvalid) || strings.Contains(fmt.Sprint(err), "hunter2") {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}

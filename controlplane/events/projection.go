@@ -129,7 +129,8 @@ func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error
 		case incoming <- m:
 		case <-flow.Done():
 		}
-	}, jetstream.PullMaxMessagesWithBytesLimit(2*MaxBatch, maxFetched), jetstream.PullExpiry(fetchWait), jetstream.PullHeartbeat(fetchWait/2),
+	}, jetstream.PullMaxMessagesWithBytesLimit(2*MaxBatch, maxFetched), jetstream.PullExpiry(fetchWait),
+		jetstream.PullHeartbeat(fetchWait/2),
 		jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) { fail(err) }))
 	if err != nil {
 		return fmt.Errorf("fetch events: %w", err)
@@ -377,22 +378,26 @@ func nodeOf(subject string) fleet.NodeID {
 func decode(node fleet.NodeID, data []byte, accepted window) (fleet.EventMessage, reason, error) {
 	var m fleet.EventMessage
 	if len(data) > fleet.MaxEventBytes {
-		return m, rejectedSize, fleet.NewError(fleet.ErrTooLarge, "event", "the event has %d bytes; the limit is %d", len(data), fleet.MaxEventBytes)
+		return m, rejectedSize, fleet.NewError(fleet.ErrTooLarge, "event", "the event has %d bytes; the limit is %d",
+			len(data), fleet.MaxEventBytes)
 	}
 	if err := fleet.DecodeStrict(data, &m); err != nil {
 		return m, rejectedFormat, err
 	}
 	if m.Event.NodeID != node {
-		return m, rejectedNode, fleet.NewError(fleet.ErrDenied, "node_id", "node %s sent an event of node %.63q", node, string(m.Event.NodeID))
+		return m, rejectedNode, fleet.NewError(fleet.ErrDenied, "node_id", "node %s sent an event of node %.63q", node,
+			string(m.Event.NodeID))
 	}
 	if err := m.Event.Validate(); err != nil {
 		return m, rejectedInvalid, err
 	}
 	if m.Watermark >= m.Event.Seq {
-		return m, rejectedInvalid, fleet.Invalid("watermark", "event %d is not above the node's watermark %d", m.Event.Seq, m.Watermark)
+		return m, rejectedInvalid, fleet.Invalid("watermark", "event %d is not above the node's watermark %d",
+			m.Event.Seq, m.Watermark)
 	}
 	if t := m.Event.Time; !accepted.contains(t) {
-		return m, rejectedTime, fleet.Invalid("time", "an event from %s is past retention or in the future: check the node's clock", t.UTC().Format(time.DateOnly))
+		return m, rejectedTime, fleet.Invalid("time",
+			"an event from %s is past retention or in the future: check the node's clock", t.UTC().Format(time.DateOnly))
 	}
 	return m, "", nil
 }

@@ -57,7 +57,9 @@ func startNATS(t *testing.T) *natsServer {
 
 func (n *natsServer) start(t *testing.T) {
 	t.Helper()
-	srv, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: n.port, JetStream: true, StoreDir: n.dir, NoSigs: true, NoLog: true})
+	srv, err := server.NewServer(&server.Options{
+		Host: "127.0.0.1", Port: n.port, JetStream: true, StoreDir: n.dir, NoSigs: true, NoLog: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,13 +98,16 @@ type member struct {
 	stop  func()
 }
 
-func startMember(t *testing.T, n *natsServer, id fleet.MemberID, voters int, dir string, change ...func(*events.Options)) *member {
+func startMember(
+	t *testing.T, n *natsServer, id fleet.MemberID, voters int, dir string, change ...func(*events.Options),
+) *member {
 	t.Helper()
 	m := &member{id: id, tel: observability.Discard()}
 	m.store = openStore(t, dir, slices.Insert(change, 0, func(o *events.Options) { o.Telemetry, o.Now = m.tel, nil })...)
 	nc, js := n.connect(t)
 	p, err := events.NewProjection(events.ProjectionOptions{
-		Store: m.store, Member: id, Voters: func() int { return voters }, JetStream: js, Publish: nc.Publish, Telemetry: m.tel,
+		Store: m.store, Member: id, Voters: func() int { return voters }, JetStream: js, Publish: nc.Publish,
+		Telemetry: m.tel,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -227,7 +232,8 @@ func TestProjection_RejectsBadMessages(t *testing.T) {
 	n := startNATS(t)
 	_, js := n.connect(t)
 	m := startMember(t, n, "m1", 1, t.TempDir())
-	future, old, invalid, ahead := recent("n1", "b1", 5), recent("n1", "b1", 6), recent("n1", "b1", 7), message(recent("n1", "b1", 8))
+	future, old, invalid, ahead := recent("n1", "b1", 5), recent("n1", "b1", 6), recent("n1", "b1", 7),
+		message(recent("n1", "b1", 8))
 	future.Time = time.Now().Add(48 * time.Hour)
 	old.Time = time.Now().Add(-2 * events.DefaultRetention)
 	invalid.Status = "maybe"
@@ -302,7 +308,8 @@ func TestProjection_RecreatesStream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c := info.CachedInfo().Config; c.Duplicates != 2*time.Second || c.MaxAge != time.Hour || c.MaxBytes != 1<<30 || c.Storage != jetstream.FileStorage {
+	if c := info.CachedInfo().Config; c.Duplicates != 2*time.Second || c.MaxAge != time.Hour || c.MaxBytes != 1<<30 ||
+		c.Storage != jetstream.FileStorage {
 		t.Errorf("%+v", c)
 	}
 }
@@ -327,7 +334,9 @@ func (p publisher) Publish(ctx context.Context, id fleet.EventID, payload []byte
 // startNode runs a spool whose events go to n.
 func startNode(t *testing.T, n *natsServer, dir, boot string) (*spool.Spool, func()) {
 	t.Helper()
-	s, err := spool.Open(spool.Options{Dir: dir, Node: "n1", Boot: boot, ResendAfter: 3 * time.Second, SampleAfter: math.MaxInt})
+	s, err := spool.Open(spool.Options{
+		Dir: dir, Node: "n1", Boot: boot, ResendAfter: 3 * time.Second, SampleAfter: math.MaxInt,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +382,8 @@ func awaitBalanced(t *testing.T, s *events.Store, detected uint64) {
 	eventually(t, fmt.Sprintf("the ledger balances with %d hits", detected), func() bool {
 		var err error
 		all, err = s.Ledger(t.Context(), events.LedgerQuery{})
-		return err == nil && len(all) == 1 && all[0].Balanced && all[0].Detected == detected && all[0].Stored == detected && all[0].Spooled == 0
+		return err == nil && len(all) == 1 && all[0].Balanced && all[0].Detected == detected &&
+			all[0].Stored == detected && all[0].Spooled == 0
 	})
 }
 
@@ -432,7 +442,10 @@ func TestProjection_MajorityEndToEnd(t *testing.T) {
 	stop()
 	startMember(t, n, "m4", 3, t.TempDir())
 	next, _ := startNode(t, n, dir, "b2")
-	eventually(t, "the next worker delivers the rest", func() bool { l := ledger(next); return l.Stored == 50 && l.Spooled == 0 })
+	eventually(t, "the next worker delivers the rest", func() bool {
+		l := ledger(next)
+		return l.Stored == 50 && l.Spooled == 0
+	})
 	if got := m1.count(t); got != 1650 {
 		t.Errorf("the first member stores %d events", got)
 	}

@@ -236,7 +236,8 @@ func (sh shard) query(ctx context.Context, q Query, attack *fleet.Attack, c curs
 	w, direction := q.filter(), "DESC"
 	if attack != nil {
 		w.add(true, "host = ? AND type = ? AND parameter = ? AND time >= ? AND time <= ?",
-			columnText(string(attack.Host)), columnText(string(attack.Type)), columnText(attack.Parameter), attack.First.UnixNano(), attack.Last.UnixNano())
+			columnText(string(attack.Host)), columnText(string(attack.Type)), columnText(attack.Parameter),
+			attack.First.UnixNano(), attack.Last.UnixNano())
 	}
 	if q.Ascending {
 		direction = "ASC"
@@ -245,7 +246,8 @@ func (sh shard) query(ctx context.Context, q Query, attack *fleet.Attack, c curs
 	w.add(c.ID != "" && q.Ascending, "time >= ? AND (time, id) > (?, ?)", c.Time, c.Time, string(c.ID))
 	w.add(c.ID != "" && !q.Ascending, "time <= ? AND (time, id) < (?, ?)", c.Time, c.Time, string(c.ID))
 	at := w.arg(limit)
-	rows, err := sh.db.QueryContext(ctx, "SELECT body FROM events"+w.String()+" ORDER BY time "+direction+", id "+direction+" LIMIT "+at, w.args...)
+	rows, err := sh.db.QueryContext(ctx, "SELECT body FROM events"+w.String()+" ORDER BY time "+direction+
+		", id "+direction+" LIMIT "+at, w.args...)
 	if err != nil {
 		return nil, err
 	}

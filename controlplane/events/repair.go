@@ -72,7 +72,9 @@ func NewRepair(o RepairOptions) (*Repair, error) {
 		o.Telemetry = observability.Discard()
 	}
 	total := o.Telemetry.Counter("edgefleet_events_repaired_total")
-	r := &Repair{o: o, compared: map[bootKey]uint64{}, repaired: func(ctx context.Context, n int) { total.Add(ctx, int64(n)) }}
+	r := &Repair{
+		o: o, compared: map[bootKey]uint64{}, repaired: func(ctx context.Context, n int) { total.Add(ctx, int64(n)) },
+	}
 	o.Telemetry.Gauge("edgefleet_events_missing", func() []observability.Sample {
 		return []observability.Sample{{Value: float64(r.missing.Load())}}
 	})
@@ -124,7 +126,8 @@ func (r *Repair) compareWith(ctx context.Context, other fleet.MemberID) (complet
 		}
 		for _, h := range page {
 			k := bootKey{h.Node, h.Boot}
-			if fleet.ValidateID("node_id", h.Node) != nil || fleet.ValidateID("boot", h.Boot) != nil || h.Through <= r.compared[k] {
+			if fleet.ValidateID("node_id", h.Node) != nil || fleet.ValidateID("boot", h.Boot) != nil ||
+				h.Through <= r.compared[k] {
 				continue
 			}
 			if r.o.Store.o.Now().Sub(h.Updated) < minIdle {
@@ -182,7 +185,8 @@ func (r *Repair) fillPart(ctx context.Context, part Span) error {
 		for from := part.From; from <= part.To && ctx.Err() == nil; {
 			got, err := r.o.Peers.Part(ctx, other, Span{part.Node, part.Boot, from, part.To})
 			if err == nil && (got.Through < from || got.Through > part.To) {
-				err = fleet.NewError(fleet.ErrCorrupt, "", "the response ends at %d, outside the requested range %d to %d", got.Through, from, part.To)
+				err = fleet.NewError(fleet.ErrCorrupt, "",
+					"the response ends at %d, outside the requested range %d to %d", got.Through, from, part.To)
 			}
 			if err == nil {
 				err = r.storeFetched(ctx, got.Events, Span{part.Node, part.Boot, from, got.Through})
@@ -255,7 +259,9 @@ func (s *Store) Watermarks(ctx context.Context, after BootWatermark) ([]BootWate
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("list watermarks: %w", err)
 	}
-	rows, err := s.marks.db.QueryContext(ctx, `SELECT node, boot, through, updated FROM marks WHERE (node, boot) > ($1, $2) ORDER BY node, boot LIMIT $3`, string(after.Node), after.Boot, watermarkPageSize)
+	rows, err := s.marks.db.QueryContext(ctx,
+		`SELECT node, boot, through, updated FROM marks WHERE (node, boot) > ($1, $2) ORDER BY node, boot LIMIT $3`,
+		string(after.Node), after.Boot, watermarkPageSize)
 	if err != nil {
 		return nil, fmt.Errorf("list watermarks: %w", s.engine.wrapErr(err))
 	}
@@ -275,7 +281,8 @@ func (s *Store) Watermarks(ctx context.Context, after BootWatermark) ([]BootWate
 
 // Part returns the stored events among the first PartNumbers sequence numbers of span.
 func (s *Store) Part(ctx context.Context, span Span) (Part, error) {
-	if span.From < 1 || span.To < span.From || fleet.ValidateID("node_id", span.Node) != nil || fleet.ValidateID("boot", span.Boot) != nil {
+	if span.From < 1 || span.To < span.From || fleet.ValidateID("node_id", span.Node) != nil ||
+		fleet.ValidateID("boot", span.Boot) != nil {
 		return Part{}, fleet.Invalid("from", "%d to %d is not a valid sequence number range", span.From, span.To)
 	}
 	if err := s.engine.ready(ctx); err != nil {
@@ -331,7 +338,8 @@ func (s *Store) each(ctx context.Context, span Span, column string, fn func(*sql
 	defer release()
 	for _, sh := range shards {
 		err := func() error {
-			rows, err := sh.db.QueryContext(ctx, "SELECT "+column+" FROM events WHERE id IN ("+strings.Join(ids, ", ")+")", w.args...)
+			rows, err := sh.db.QueryContext(ctx, "SELECT "+column+" FROM events WHERE id IN ("+strings.Join(ids,
+				", ")+")", w.args...)
 			if err != nil {
 				return err
 			}
@@ -381,7 +389,8 @@ func insertMissing(ctx context.Context, tx *sql.Tx, mk mark, span Span) error {
 		}
 		if to := min(r[0]-1, span.To); from <= to {
 			_, err := tx.ExecContext(ctx, `INSERT INTO missing (node, boot, first, last) VALUES ($1, $2, $3, $4)
-				ON CONFLICT (node, boot, first) DO UPDATE SET last = max(last, excluded.last)`, string(span.Node), span.Boot, int64(from), int64(to))
+				ON CONFLICT (node, boot, first) DO UPDATE SET last = max(last, excluded.last)`, string(span.Node),
+				span.Boot, int64(from), int64(to))
 			if err != nil {
 				return err
 			}
@@ -393,10 +402,12 @@ func insertMissing(ctx context.Context, tx *sql.Tx, mk mark, span Span) error {
 
 // gaps returns up to limit missing ranges, and the total number of missing sequence numbers.
 func (s *Store) gaps(ctx context.Context, limit int) (gaps []Span, total uint64, err error) {
-	if err := s.marks.db.QueryRowContext(ctx, `SELECT coalesce(sum(last - first + 1), 0) FROM missing`).Scan(&total); err != nil {
+	if err := s.marks.db.QueryRowContext(ctx,
+		`SELECT coalesce(sum(last - first + 1), 0) FROM missing`).Scan(&total); err != nil {
 		return nil, 0, fmt.Errorf("count missing events: %w", err)
 	}
-	rows, err := s.marks.db.QueryContext(ctx, `SELECT node, boot, first, last FROM missing ORDER BY node, boot, first LIMIT $1`, limit)
+	rows, err := s.marks.db.QueryContext(ctx,
+		`SELECT node, boot, first, last FROM missing ORDER BY node, boot, first LIMIT $1`, limit)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list missing events: %w", err)
 	}
@@ -421,9 +432,11 @@ func (s *Store) closeGap(ctx context.Context, part Span) error {
 	}
 	defer func() { _ = tx.Rollback() }() // no-op after Commit
 	var last int64
-	err = tx.QueryRowContext(ctx, `DELETE FROM missing WHERE node = $1 AND boot = $2 AND first = $3 RETURNING last`, string(part.Node), part.Boot, int64(part.From)).Scan(&last)
+	err = tx.QueryRowContext(ctx, `DELETE FROM missing WHERE node = $1 AND boot = $2 AND first = $3 RETURNING last`,
+		string(part.Node), part.Boot, int64(part.From)).Scan(&last)
 	if err == nil && uint64(last) > part.To {
-		_, err = tx.ExecContext(ctx, `INSERT INTO missing (node, boot, first, last) VALUES ($1, $2, $3, $4) ON CONFLICT (node, boot, first) DO UPDATE SET last = max(last, excluded.last)`,
+		_, err = tx.ExecContext(ctx,
+			`INSERT INTO missing (node, boot, first, last) VALUES ($1, $2, $3, $4) ON CONFLICT (node, boot, first) DO UPDATE SET last = max(last, excluded.last)`,
 			string(part.Node), part.Boot, int64(part.To+1), last)
 	}
 	if err == nil {

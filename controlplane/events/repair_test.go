@@ -42,7 +42,9 @@ func (p *peers) at(id fleet.MemberID) (*events.Store, error) {
 	return p.stores[id], nil
 }
 
-func (p *peers) Watermarks(ctx context.Context, id fleet.MemberID, after events.BootWatermark) ([]events.BootWatermark, error) {
+func (p *peers) Watermarks(
+	ctx context.Context, id fleet.MemberID, after events.BootWatermark,
+) ([]events.BootWatermark, error) {
 	s, err := p.at(id)
 	if err != nil {
 		return nil, err
@@ -61,7 +63,9 @@ func (p *peers) Part(ctx context.Context, id fleet.MemberID, span events.Span) (
 // startRepair runs a Repair of s until the test ends.
 func startRepair(t *testing.T, s *events.Store, p events.Peers, tel *observability.Telemetry) {
 	t.Helper()
-	r, err := events.NewRepair(events.RepairOptions{Store: s, Peers: p, Interval: 20 * time.Millisecond, Pause: time.Millisecond, Telemetry: tel})
+	r, err := events.NewRepair(events.RepairOptions{
+		Store: s, Peers: p, Interval: 20 * time.Millisecond, Pause: time.Millisecond, Telemetry: tel,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +119,10 @@ func TestRepair_LostStore(t *testing.T) {
 	m3 = startMember(t, n, "m3", 3, t.TempDir())
 	startRepair(t, m3.store, &peers{stores: map[fleet.MemberID]*events.Store{"m1": m1.store, "m2": m2.store}}, m3.tel)
 	load(500)
-	eventually(t, "the ledger balances", func() bool { l := ledger(s); return l.Stored == 2500 && l.Detected == 2500 && l.Spooled == 0 })
+	eventually(t, "the ledger balances", func() bool {
+		l := ledger(s)
+		return l.Stored == 2500 && l.Detected == 2500 && l.Spooled == 0
+	})
 	eventually(t, "the new store has all events", func() bool { return m3.count(t) == 2500 })
 	if diff := cmp.Diff(stored(t, m1.store), stored(t, m3.store)); diff != "" {
 		t.Error(diff)
@@ -151,7 +158,9 @@ func TestRepair_IdleBoots(t *testing.T) {
 		t.Fatal(err)
 	}
 	now = now.Add(2 * time.Minute) // the boot is now idle on both
-	tel, p := observability.Discard(), &peers{stores: map[fleet.MemberID]*events.Store{"m1": a, "m2": b}, down: map[fleet.MemberID]bool{"m2": true}}
+	tel, p := observability.Discard(), &peers{
+		stores: map[fleet.MemberID]*events.Store{"m1": a, "m2": b}, down: map[fleet.MemberID]bool{"m2": true},
+	}
 	fresh := openStore(t, t.TempDir(), clock)
 	startRepair(t, fresh, p, tel)
 	eventually(t, "m1's events are repaired", func() bool { return len(stored(t, fresh)) == 300 })
@@ -196,7 +205,10 @@ func TestRepair_RejectsUnrequestedEvents(t *testing.T) {
 	if got := stored(t, fresh); len(got) != 0 {
 		t.Errorf("stored: %v", got)
 	}
-	for name, span := range map[string]events.Span{"no node": {Boot: "b1", From: 1, To: 1}, "from 0": {Node: "n1", Boot: "b1", To: 1}, "backwards": {Node: "n1", Boot: "b1", From: 2, To: 1}} {
+	for name, span := range map[string]events.Span{
+		"no node": {Boot: "b1", From: 1, To: 1}, "from 0": {Node: "n1", Boot: "b1", To: 1},
+		"backwards": {Node: "n1", Boot: "b1", From: 2, To: 1},
+	} {
 		if _, err := a.Part(t.Context(), span); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -281,7 +281,8 @@ var sqliteDialect = dialect{
 func (e *sqlite) dialect() dialect { return sqliteDialect }
 
 // insertOne inserts a row into a day's file.
-var insertOne = "INSERT INTO events (" + columns + ") VALUES (?" + strings.Repeat(", ?", len(textColumns)+3) + ") ON CONFLICT (id) DO NOTHING"
+var insertOne = "INSERT INTO events (" + columns + ") VALUES (?" + strings.Repeat(", ?", len(textColumns)+3) +
+	") ON CONFLICT (id) DO NOTHING"
 
 // put stores events in one transaction and returns the new events.
 func (d *day) put(ctx context.Context, evs []fleet.Event) (added []fleet.Event, err error) {

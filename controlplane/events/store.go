@@ -101,7 +101,10 @@ func Open(o Options) (*Store, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Store{o: o, met: newInstruments(o.Telemetry), clock: &clock{now: o.Now, uptime: o.Uptime, trusted: o.Now().Round(0), at: o.Uptime()}}
+	s := &Store{
+		o: o, met: newInstruments(o.Telemetry),
+		clock: &clock{now: o.Now, uptime: o.Uptime, trusted: o.Now().Round(0), at: o.Uptime()},
+	}
 	s.tail.skipped = s.met.tailSkipped
 	if err := s.openEngine(); err != nil {
 		return nil, fmt.Errorf("open event store: %w", err)
@@ -282,10 +285,12 @@ func (s *Store) expire(ctx context.Context, tenant fleet.TenantID, day time.Time
 	shards, release := s.engine.shards(firstDay, dayOf(day.Add(-1)))
 	defer release()
 	for _, sh := range shards {
-		if _, err := sh.db.ExecContext(ctx, `DELETE FROM events WHERE tenant = $1 AND time < $2`, string(tenant), day.UnixNano()); err != nil {
+		if _, err := sh.db.ExecContext(ctx, `DELETE FROM events WHERE tenant = $1 AND time < $2`, string(tenant),
+			day.UnixNano()); err != nil {
 			return fmt.Errorf("delete old events of tenant %s: %w", tenant, err)
 		}
-		if _, err := sh.db.ExecContext(ctx, `DELETE FROM attacks WHERE tenant = $1 AND last < $2`, string(tenant), day.UnixNano()); err != nil {
+		if _, err := sh.db.ExecContext(ctx, `DELETE FROM attacks WHERE tenant = $1 AND last < $2`, string(tenant),
+			day.UnixNano()); err != nil {
 			return fmt.Errorf("delete old attacks of tenant %s: %w", tenant, err)
 		}
 	}

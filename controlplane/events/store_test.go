@@ -213,7 +213,8 @@ func TestStore_ClosedAndInvalidOptions(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 1, "acme", 0)}); !errors.Is(err, fleet.ErrUnavailable) {
+	if err := s.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 1, "acme", 0)}); !errors.Is(err,
+		fleet.ErrUnavailable) {
 		t.Errorf("%v", err)
 	}
 	if _, err := events.Open(events.Options{}); !errors.Is(err, fleet.ErrInvalid) {
@@ -312,7 +313,8 @@ func TestCheckLedger_BeyondQueryLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	alter(t, dir, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50001)
-		INSERT INTO ledger (day, tenant, node, boot, stored, sampled, base, total, last) SELECT '`+storetest.Now.UTC().Format(time.DateOnly)+`', 't' || i, 'n2', 'b', 2, 0, 0, 1, 1 FROM n`)
+		INSERT INTO ledger (day, tenant, node, boot, stored, sampled, base, total, last) SELECT '`+
+		storetest.Now.UTC().Format(time.DateOnly)+`', 't' || i, 'n2', 'b', 2, 0, 0, 1, 1 FROM n`)
 	if n := openStore(t, dir).CheckLedger(t.Context()); n < 50001 {
 		t.Errorf("%d hits are unaccounted for", n)
 	}

@@ -143,7 +143,8 @@ func ParsePosition(s string) (Position, error) {
 	n, err := strconv.ParseInt(nanos, 10, 64)
 	_, _, _, bad := fleet.ParseEventID(fleet.EventID(id))
 	if err != nil || n < 0 || bad != nil {
-		return Position{}, fleet.Invalid("Last-Event-ID", "%.200q is not a stream event ID such as 1760000000000000000-node:boot:17", s)
+		return Position{}, fleet.Invalid("Last-Event-ID",
+			"%.200q is not a stream event ID such as 1760000000000000000-node:boot:17", s)
 	}
 	return Position{time.Unix(0, n).UTC(), fleet.EventID(id)}, nil
 }
@@ -190,7 +191,8 @@ func (s *Store) Positions(ctx context.Context, tenant fleet.TenantID, after Posi
 // positions is an index-only query.
 func (sh shard) positions(ctx context.Context, tenant fleet.TenantID, after Position, limit int) ([]Position, error) {
 	at := after.Time.UnixNano()
-	rows, err := sh.db.QueryContext(ctx, `SELECT time, id FROM events WHERE tenant = $1 AND time >= $2 AND (time, id) > ($3, $4) ORDER BY time, id LIMIT $5`,
+	rows, err := sh.db.QueryContext(ctx,
+		`SELECT time, id FROM events WHERE tenant = $1 AND time >= $2 AND (time, id) > ($3, $4) ORDER BY time, id LIMIT $5`,
 		columnText(string(tenant)), at, at, string(after.ID), limit)
 	if err != nil {
 		return nil, err
@@ -231,7 +233,8 @@ func (s *Store) At(ctx context.Context, positions []Position) ([]fleet.Event, er
 }
 
 func (sh shard) at(ctx context.Context, p Position) (evs []fleet.Event, err error) {
-	rows, err := sh.db.QueryContext(ctx, `SELECT body FROM events WHERE id = $1 AND time = $2`, string(p.ID), p.Time.UnixNano())
+	rows, err := sh.db.QueryContext(ctx, `SELECT body FROM events WHERE id = $1 AND time = $2`, string(p.ID),
+		p.Time.UnixNano())
 	if err != nil {
 		return nil, err
 	}
@@ -261,7 +264,9 @@ func (s *Store) Settled(ctx context.Context, node fleet.NodeID, boot string) (ui
 		return through, err
 	}
 	var first uint64
-	if err := s.marks.db.QueryRowContext(ctx, `SELECT coalesce(min(first), 0) FROM missing WHERE node = $1 AND boot = $2`, string(node), boot).Scan(&first); err != nil {
+	if err := s.marks.db.QueryRowContext(ctx,
+		`SELECT coalesce(min(first), 0) FROM missing WHERE node = $1 AND boot = $2`, string(node),
+		boot).Scan(&first); err != nil {
 		return 0, fmt.Errorf("read missing events: %w", s.engine.wrapErr(err))
 	}
 	if first > 0 {

@@ -91,7 +91,8 @@ func openMarks(dir string, now func() time.Time) (*marks, error) {
 
 // load reads the gaps and the store's creation time, which it sets on first use.
 func (m *marks) load(ctx context.Context) error {
-	if _, err := m.db.ExecContext(ctx, `INSERT INTO born SELECT CAST($1 AS BIGINT) WHERE NOT EXISTS (SELECT 1 FROM born)`, m.now().UnixNano()); err != nil {
+	if _, err := m.db.ExecContext(ctx,
+		`INSERT INTO born SELECT CAST($1 AS BIGINT) WHERE NOT EXISTS (SELECT 1 FROM born)`, m.now().UnixNano()); err != nil {
 		return fmt.Errorf("set event store creation time: %w", err)
 	}
 	var at int64
@@ -211,7 +212,8 @@ func readMark(ctx context.Context, tx *sql.Tx, k bootKey) (mark, error) {
 	var mk mark
 	var ahead string
 	var since int64
-	err := tx.QueryRowContext(ctx, `SELECT through, ahead, gap_since FROM marks WHERE node = $1 AND boot = $2`, string(k.node), k.boot).Scan(&mk.through, &ahead, &since)
+	err := tx.QueryRowContext(ctx, `SELECT through, ahead, gap_since FROM marks WHERE node = $1 AND boot = $2`,
+		string(k.node), k.boot).Scan(&mk.through, &ahead, &since)
 	if errors.Is(err, sql.ErrNoRows) {
 		return mark{}, nil
 	}
@@ -236,7 +238,8 @@ func writeMark(ctx context.Context, tx *sql.Tx, k bootKey, mk mark, now time.Tim
 	if !mk.since.IsZero() {
 		since = mk.since.UnixNano()
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO marks (node, boot, through, ahead, gap_since, updated) VALUES ($1, $2, $3, $4, $5, $6)
+	_, err = tx.ExecContext(ctx,
+		`INSERT INTO marks (node, boot, through, ahead, gap_since, updated) VALUES ($1, $2, $3, $4, $5, $6)
 		ON CONFLICT (node, boot) DO UPDATE SET through = excluded.through, ahead = excluded.ahead, gap_since = excluded.gap_since, updated = excluded.updated`,
 		string(k.node), k.boot, int64(mk.through), string(ahead), since, now.UnixNano())
 	return err

@@ -29,7 +29,8 @@ func (p *processor) checkCaller() error {
 	t, ok := p.tx.Token(fleet.TokenID(id))
 	u, known := p.tx.User(p.header.User)
 	if !ok || !known || u.Spec.Disabled || t.Owner != u.ID || t.Expired(p.header.Time) {
-		return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token expired or was revoked during the request; nothing was changed")
+		return fleet.NewError(fleet.ErrUnauthenticated, "token",
+			"the API token expired or was revoked during the request; nothing was changed")
 	}
 	return nil
 }
@@ -49,11 +50,13 @@ func (p *processor) userPut(b *command.UserPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", u.Tenant)
 	}
 	if n := len(p.tx.UsersOf(u.Tenant)); !ok && n >= fleet.MaxUsersPerScope {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "users", "there are %d users; the limit is %d: delete unused users", n, fleet.MaxUsersPerScope)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "users",
+			"there are %d users; the limit is %d: delete unused users", n, fleet.MaxUsersPerScope)
 	}
 	for _, r := range u.Spec.Roles {
 		if len(p.tx.RolePermissions(u.Tenant, r)) == 0 {
-			return nil, fleet.NewError(fleet.ErrNotFound, "roles", "role %q does not exist: see 'fleetctl role list'", string(r))
+			return nil, fleet.NewError(fleet.ErrNotFound, "roles", "role %q does not exist: see 'fleetctl role list'",
+				string(r))
 		}
 	}
 	err := p.preventLockout(func() { p.tx.PutUser(u) })
@@ -79,14 +82,16 @@ func (p *processor) preventLockout(change func()) error {
 	had := p.hasAdminToken()
 	change()
 	if had && !p.hasAdminToken() {
-		return fleet.NewError(fleet.ErrConflict, "", "cannot remove the last administrator or their last operator token: create another first")
+		return fleet.NewError(fleet.ErrConflict, "",
+			"cannot remove the last administrator or their last operator token: create another first")
 	}
 	return nil
 }
 
 func (p *processor) hasAdminToken() bool {
 	for _, t := range p.tx.TokensAfter("", "", int(^uint(0)>>1)) {
-		if t.Role == fleet.RoleOperator && !t.Expired(p.header.Time) && p.tx.TokenPermissions(t.Token).Has(fleet.PermUsersWrite) {
+		if t.Role == fleet.RoleOperator && !t.Expired(p.header.Time) &&
+			p.tx.TokenPermissions(t.Token).Has(fleet.PermUsersWrite) {
 			return true
 		}
 	}
@@ -102,10 +107,12 @@ func (p *processor) rolePut(b *command.RolePut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", r.Tenant)
 	}
 	if _, taken := p.tx.Role(r.Name, r.Tenant); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "name", "role %s already exists: choose another name, or delete it first", r.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "name",
+			"role %s already exists: choose another name, or delete it first", r.Name)
 	}
 	if n := len(p.tx.RolesOf(r.Tenant)); n >= fleet.MaxRolesPerScope {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "roles", "there are %d custom roles; the limit is %d", n, fleet.MaxRolesPerScope)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "roles", "there are %d custom roles; the limit is %d", n,
+			fleet.MaxRolesPerScope)
 	}
 	r.Meta = p.meta(fleet.Meta{})
 	p.tx.PutRole(r)
@@ -121,7 +128,8 @@ func (p *processor) roleDelete(b *command.RoleDelete) error {
 	for _, u := range p.tx.UsersOf(tenant) {
 		for _, r := range u.Spec.Roles {
 			if r == before.Name {
-				return fleet.NewError(fleet.ErrConflict, "role", "user %s has the role %s: assign another role first", u.ID, r)
+				return fleet.NewError(fleet.ErrConflict, "role", "user %s has the role %s: assign another role first",
+					u.ID, r)
 			}
 		}
 	}
@@ -162,7 +170,8 @@ func (p *processor) tokenIssue(b *command.TokenIssue) (any, error) {
 func (p *processor) bindOwner(t *fleet.Token, b *command.TokenIssue) error {
 	if t.Owner == "" {
 		if n := p.tx.ServiceTokens(t.Tenant); n >= fleet.MaxServiceTokens {
-			return fleet.NewError(fleet.ErrTooLarge, "token", "there are %d service tokens; the limit is %d: revoke unused tokens", n, fleet.MaxServiceTokens)
+			return fleet.NewError(fleet.ErrTooLarge, "token",
+				"there are %d service tokens; the limit is %d: revoke unused tokens", n, fleet.MaxServiceTokens)
 		}
 		return nil
 	}
@@ -176,7 +185,8 @@ func (p *processor) bindOwner(t *fleet.Token, b *command.TokenIssue) error {
 		return fleet.Invalid("ttl", "a user's token must expire")
 	}
 	if n := len(p.tx.TokensOf(u.ID)); n >= fleet.MaxTokensPerUser {
-		return fleet.NewError(fleet.ErrTooLarge, "token", "user %s has reached the limit of %d tokens: revoke unused tokens", u.ID, n)
+		return fleet.NewError(fleet.ErrTooLarge, "token",
+			"user %s has reached the limit of %d tokens: revoke unused tokens", u.ID, n)
 	}
 	if b.Replaces != "" && !u.Activated {
 		t.CreatedBy = u.ID
@@ -215,8 +225,9 @@ func (p *processor) accessPut(b *command.AccessPut) (any, error) {
 	}
 	if policy.TwoPersonApproval && !before.TwoPersonApproval {
 		if n := p.countApprovers(); n < 2 {
-			return nil, fleet.NewError(fleet.ErrConflict, "two_person_approval", "two-person approval needs two approvers: %d of the vendor's users are enabled, may approve and have "+
-				"a personal token (run 'fleetctl token rotate' with the initial token)", n)
+			return nil, fleet.NewError(fleet.ErrConflict, "two_person_approval",
+				"two-person approval needs two approvers: %d of the vendor's users are enabled, may approve and have "+
+					"a personal token (run 'fleetctl token rotate' with the initial token)", n)
 		}
 	}
 	p.tx.PutAccess(policy)
@@ -249,7 +260,8 @@ func (p *processor) approvalPut(b *command.ApprovalPut) (any, error) {
 		}
 	}
 	if pending >= fleet.MaxPendingApprovals {
-		return nil, fleet.NewError(fleet.ErrRateLimited, "approval", "the limit of %d pending approvals is reached: approve or deny some first", pending)
+		return nil, fleet.NewError(fleet.ErrRateLimited, "approval",
+			"the limit of %d pending approvals is reached: approve or deny some first", pending)
 	}
 	p.evictApprovals()
 	a.State, a.Meta = fleet.ApprovalPending, p.meta(fleet.Meta{})
@@ -279,11 +291,13 @@ func (p *processor) approvalDecide(b *command.ApprovalDecide) (any, error) {
 	case !before.IsOpen(p.header.Time):
 		return nil, fleet.NewError(fleet.ErrConflict, "approval", "approval %s has expired: repeat the request", b.ID)
 	case b.Approve && (b.By == "" || b.By == before.Requester):
-		return nil, fleet.NewError(fleet.ErrDenied, "approval", "approval %s must be granted by a user other than the requester %s", b.ID, before.Requester)
+		return nil, fleet.NewError(fleet.ErrDenied, "approval",
+			"approval %s must be granted by a user other than the requester %s", b.ID, before.Requester)
 	case b.Approve && p.shareIntroducer(b.By, before.Requester):
-		return nil, fleet.NewError(fleet.ErrDenied, "approval", "approval %s needs an independent approver: %s and %s count as one, because one of them, or the same "+
-			"third user, created the other's first token while two-person approval was enabled (see 'fleetctl "+
-			"user show')", b.ID, b.By, before.Requester)
+		return nil, fleet.NewError(fleet.ErrDenied, "approval",
+			"approval %s needs an independent approver: %s and %s count as one, because one of them, or the same "+
+				"third user, created the other's first token while two-person approval was enabled (see 'fleetctl "+
+				"user show')", b.ID, b.By, before.Requester)
 	}
 	a := before
 	a.State, a.Approver, a.DecidedAt, a.Meta = fleet.ApprovalDenied, b.By, p.header.Time, p.meta(before.Meta)

@@ -36,10 +36,12 @@ func (p *processor) orderProgress(b *command.OrderProgress) (any, error) {
 func (p *processor) renewalPlan(b *command.RenewalPlan) (any, error) {
 	c, ok := p.tx.Certificate(b.Host)
 	if !ok || c.Generation != b.Generation {
-		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s does not have certificate generation %d", b.Host, b.Generation)
+		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s does not have certificate generation %d",
+			b.Host, b.Generation)
 	}
 	if b.Renewal.At.IsZero() || len(b.Renewal.Explanation) > maxURL {
-		return nil, fleet.Invalid("renewal", "a renewal of %s needs a time and an explanation of at most %d bytes", b.Host, maxURL)
+		return nil, fleet.Invalid("renewal", "a renewal of %s needs a time and an explanation of at most %d bytes",
+			b.Host, maxURL)
 	}
 	c.Renewal = b.Renewal
 	p.tx.PutCertificate(c)
@@ -50,7 +52,8 @@ func (p *processor) renewalPlan(b *command.RenewalPlan) (any, error) {
 // exceed the limit.
 func (p *processor) lookupCA(directory string) (fleet.CAState, error) {
 	if directory == "" || len(directory) > maxURL {
-		return fleet.CAState{}, fleet.Invalid("directory", "directory URL has %d bytes; it must have 1 to %d", len(directory), maxURL)
+		return fleet.CAState{}, fleet.Invalid("directory", "directory URL has %d bytes; it must have 1 to %d",
+			len(directory), maxURL)
 	}
 	all := p.tx.CAs()
 	i := slices.IndexFunc(all, func(a fleet.CAState) bool { return a.Directory == directory })
@@ -58,7 +61,8 @@ func (p *processor) lookupCA(directory string) (fleet.CAState, error) {
 		return all[i], nil
 	}
 	if len(all) >= fleet.MaxCAs {
-		return fleet.CAState{}, fleet.NewError(fleet.ErrTooLarge, "directory", "there are %d CAs; the limit is %d", len(all), fleet.MaxCAs)
+		return fleet.CAState{}, fleet.NewError(fleet.ErrTooLarge, "directory", "there are %d CAs; the limit is %d",
+			len(all), fleet.MaxCAs)
 	}
 	return fleet.CAState{Directory: directory}, nil
 }
@@ -69,7 +73,8 @@ func (p *processor) caObserve(b *command.CAObserve) (any, error) {
 		return nil, err
 	}
 	if len(b.CA.Problem) > 2*maxURL {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "problem description has %d bytes; the limit is %d", len(b.CA.Problem), 2*maxURL)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "problem description has %d bytes; the limit is %d",
+			len(b.CA.Problem), 2*maxURL)
 	}
 	a := b.CA
 	a.Orders, a.Meta = before.Orders, p.meta(before.Meta)
@@ -101,10 +106,12 @@ func (p *processor) lockAcquire(b *command.LockAcquire) (any, error) {
 	}
 	now := p.header.Time
 	if lease := b.Until.Sub(now); lease <= 0 || lease > fleet.MaxLockLease {
-		return nil, fleet.Invalid("until", "invalid lease of %v: it must be positive and at most %v", lease.Round(time.Millisecond), fleet.MaxLockLease)
+		return nil, fleet.Invalid("until", "invalid lease of %v: it must be positive and at most %v",
+			lease.Round(time.Millisecond), fleet.MaxLockLease)
 	}
 	if held, ok := p.tx.StorageLock(b.Name); ok && held.Holder != b.Holder && held.Until.After(now) {
-		return nil, fleet.NewError(fleet.ErrConflict, "lock", "lock %s is held until %s", b.Name, held.Until.UTC().Format(time.RFC3339))
+		return nil, fleet.NewError(fleet.ErrConflict, "lock", "lock %s is held until %s", b.Name,
+			held.Until.UTC().Format(time.RFC3339))
 	}
 	for _, l := range p.tx.StorageLocks() {
 		if !l.Until.After(now) {

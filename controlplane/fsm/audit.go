@@ -33,7 +33,8 @@ func (p *processor) checkCheckpoint(c fleet.AuditCheckpoint) error {
 	cluster, _ := p.tx.Cluster()
 	e, known := p.tx.AuditEntry(c.Seq)
 	if c.Cluster != cluster.ID || !known || e.Hash != c.Hash {
-		return fleet.NewError(fleet.ErrStale, "hash", "the audit chain of cluster %s does not have the hash %.80q at entry %d", cluster.ID, c.Hash, c.Seq)
+		return fleet.NewError(fleet.ErrStale, "hash",
+			"the audit chain of cluster %s does not have the hash %.80q at entry %d", cluster.ID, c.Hash, c.Seq)
 	}
 	return c.Verify(cluster.AuditKey)
 }
@@ -41,7 +42,8 @@ func (p *processor) checkCheckpoint(c fleet.AuditCheckpoint) error {
 func (p *processor) auditDrop(b *command.AuditDrop) error {
 	s, ok := p.tx.AuditSegmentAt(b.From)
 	if !ok || s.From != b.From || s.Dropped || p.tx.AuditFirst() != b.From {
-		return fleet.NewError(fleet.ErrStale, "from", "the oldest audit segment in the state does not begin with entry %d", b.From)
+		return fleet.NewError(fleet.ErrStale, "from",
+			"the oldest audit segment in the state does not begin with entry %d", b.From)
 	}
 	if s.To >= p.tx.AuditHead().Seq {
 		return fleet.Invalid("from", "entry %d is the head of the audit chain and must stay in the state", s.To)
@@ -55,7 +57,8 @@ func (p *processor) auditDrop(b *command.AuditDrop) error {
 func (p *processor) auditCheckpoint(b *command.AuditCheckpoint) error {
 	c := b.Checkpoint
 	if c.From != p.tx.AuditArchived()+1 || c.Seq < c.From {
-		return fleet.NewError(fleet.ErrStale, "from", "the unarchived audit entries begin with %d, not %d", p.tx.AuditArchived()+1, c.From)
+		return fleet.NewError(fleet.ErrStale, "from", "the unarchived audit entries begin with %d, not %d",
+			p.tx.AuditArchived()+1, c.From)
 	}
 	if err := p.checkCheckpoint(c); err != nil {
 		return err
@@ -75,7 +78,8 @@ func (p *processor) joinTokensReap(b *command.JoinTokensReap) error {
 	for _, id := range b.IDs {
 		t, ok := p.tx.JoinToken(id)
 		if !ok || p.header.Time.Before(t.ExpiresAt) {
-			return fleet.NewError(fleet.ErrStale, "ids", "join token %s does not exist or is valid until %s", id, t.ExpiresAt.Format("15:04:05 MST"))
+			return fleet.NewError(fleet.ErrStale, "ids", "join token %s does not exist or is valid until %s", id,
+				t.ExpiresAt.Format("15:04:05 MST"))
 		}
 		p.tx.DeleteJoinToken(id)
 		if err := p.audit(b, "join_token/"+string(id), "", t.JoinToken, nil); err != nil {

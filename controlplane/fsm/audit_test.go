@@ -88,7 +88,11 @@ func canaryManifest(v *state.View) (b command.CanaryManifestsAdvance) {
 	for _, h := range v.Manifests() {
 		for _, n := range v.Nodes() {
 			if n.Identity.RevokedAt.IsZero() {
-				return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: h.Group, Kind: h.Kind, Node: n.ID, Version: h.Next(), Root: h.Root}}}
+				return command.CanaryManifestsAdvance{
+					Manifests: []command.CanaryManifestAdvance{
+						{Group: h.Group, Kind: h.Kind, Node: n.ID, Version: h.Next(), Root: h.Root},
+					},
+				}
 			}
 		}
 	}
@@ -129,42 +133,99 @@ func TestAuditSegments(t *testing.T) {
 				t.Error(v.AuditFirst(), v.AuditArchived())
 			}
 		}},
-		{name: "drop keeps later entries and segment metadata", given: []command.Body{archive}, when: command.AuditDrop{From: 1}, entries: -1, then: func(t *testing.T, v *state.View) {
-			s, _ := v.AuditSegmentAt(3)
-			if v.AuditFirst() != 8 || !s.Dropped || s.Digest != first.Digest || v.AuditHead().Hash != w.state.Read().AuditHead().Hash {
-				t.Errorf("%d %+v", v.AuditFirst(), s)
-			}
-		}},
-		{name: "archive ignores Dropped", when: change(func(s *fleet.AuditSegment) { s.Dropped = true }), entries: -1, then: func(t *testing.T, v *state.View) {
-			if s, _ := v.AuditSegmentAt(1); s.Dropped {
-				t.Error("dropped")
-			}
-		}},
-		{name: "archive twice", given: []command.Body{archive}, when: archive, wantErr: fleet.ErrStale, errContains: "begins with entry 8"},
-		{name: "drop twice", given: []command.Body{archive, command.AuditDrop{From: 1}}, when: command.AuditDrop{From: 1}, wantErr: fleet.ErrStale},
+		{
+			name: "drop keeps later entries and segment metadata", given: []command.Body{archive},
+			when: command.AuditDrop{From: 1}, entries: -1, then: func(t *testing.T, v *state.View) {
+				s, _ := v.AuditSegmentAt(3)
+				if v.AuditFirst() != 8 || !s.Dropped || s.Digest != first.Digest ||
+					v.AuditHead().Hash != w.state.Read().AuditHead().Hash {
+					t.Errorf("%d %+v", v.AuditFirst(), s)
+				}
+			},
+		},
+		{
+			name: "archive ignores Dropped", when: change(func(s *fleet.AuditSegment) { s.Dropped = true }),
+			entries: -1, then: func(t *testing.T, v *state.View) {
+				if s, _ := v.AuditSegmentAt(1); s.Dropped {
+					t.Error("dropped")
+				}
+			},
+		},
+		{
+			name: "archive twice", given: []command.Body{archive}, when: archive, wantErr: fleet.ErrStale,
+			errContains: "begins with entry 8",
+		},
+		{
+			name: "drop twice", given: []command.Body{archive, command.AuditDrop{From: 1}},
+			when: command.AuditDrop{From: 1}, wantErr: fleet.ErrStale,
+		},
 		{name: "drop unarchived entries", when: command.AuditDrop{From: 1}, wantErr: fleet.ErrStale},
-		{name: "drop from middle of segment", given: []command.Body{archive}, when: command.AuditDrop{From: 2}, wantErr: fleet.ErrStale},
-		{name: "drop head of chain", given: []command.Body{whole}, when: command.AuditDrop{From: 1}, wantErr: fleet.ErrInvalid, errContains: "must stay in the state"},
-		{name: "gap", when: resigned(func(s *fleet.AuditSegment) { s.From++; s.Checkpoint.From++; s.Prev = at(1).Hash }), wantErr: fleet.ErrStale, errContains: "begins with entry 1"},
+		{
+			name: "drop from middle of segment", given: []command.Body{archive}, when: command.AuditDrop{From: 2},
+			wantErr: fleet.ErrStale,
+		},
+		{
+			name: "drop head of chain", given: []command.Body{whole}, when: command.AuditDrop{From: 1},
+			wantErr: fleet.ErrInvalid, errContains: "must stay in the state",
+		},
+		{
+			name: "gap", when: resigned(func(s *fleet.AuditSegment) {
+				s.From++
+				s.Checkpoint.From++
+				s.Prev = at(1).Hash
+			}), wantErr: fleet.ErrStale, errContains: "begins with entry 1",
+		},
 		{name: "wrong previous hash", when: change(func(s *fleet.AuditSegment) { s.Prev = s.Hash }), wantErr: fleet.ErrStale},
-		{name: "wrong hash", when: resigned(func(s *fleet.AuditSegment) { s.Hash = at(6).Hash; s.Checkpoint.Hash = s.Hash }), wantErr: fleet.ErrStale},
-		{name: "beyond head of chain", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 900, 900 }), wantErr: fleet.ErrStale},
-		{name: "too many entries", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 1001, 1001 }), wantErr: fleet.ErrInvalid, errContains: "1 to 1000 entries"},
-		{name: "checkpoint of other entries", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.From = 2 }), wantErr: fleet.ErrInvalid},
-		{name: "forged checkpoint", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.Signature = slices.Repeat([]byte{7}, 64) }), wantErr: fleet.ErrCorrupt, errContains: "not signed"},
-		{name: "checkpoint of another cluster", when: resigned(func(s *fleet.AuditSegment) { s.Checkpoint.Cluster = "c2" }), wantErr: fleet.ErrStale},
+		{
+			name:    "wrong hash",
+			when:    resigned(func(s *fleet.AuditSegment) { s.Hash = at(6).Hash; s.Checkpoint.Hash = s.Hash }),
+			wantErr: fleet.ErrStale,
+		},
+		{
+			name: "beyond head of chain",
+			when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 900, 900 }), wantErr: fleet.ErrStale,
+		},
+		{
+			name:    "too many entries",
+			when:    resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 1001, 1001 }),
+			wantErr: fleet.ErrInvalid, errContains: "1 to 1000 entries",
+		},
+		{
+			name: "checkpoint of other entries", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.From = 2 }),
+			wantErr: fleet.ErrInvalid,
+		},
+		{
+			name:    "forged checkpoint",
+			when:    change(func(s *fleet.AuditSegment) { s.Checkpoint.Signature = slices.Repeat([]byte{7}, 64) }),
+			wantErr: fleet.ErrCorrupt, errContains: "not signed",
+		},
+		{
+			name: "checkpoint of another cluster",
+			when: resigned(func(s *fleet.AuditSegment) { s.Checkpoint.Cluster = "c2" }), wantErr: fleet.ErrStale,
+		},
 		{name: "invalid digest", when: change(func(s *fleet.AuditSegment) { s.Digest = "x" }), wantErr: fleet.ErrInvalid},
-		{name: "checkpoint", when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, entries: -1, then: func(t *testing.T, v *state.View) {
-			if len(v.AuditCheckpoints()) != 1 {
-				t.Error(v.AuditCheckpoints())
-			}
-		}},
-		{name: "segment supersedes checkpoints", given: []command.Body{half, command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, whole}, when: command.TokenDelete{ID: "ta"}, tenant: "acme", then: func(t *testing.T, v *state.View) {
-			if len(v.AuditCheckpoints()) != 0 {
-				t.Error(v.AuditCheckpoints())
-			}
-		}},
-		{name: "checkpoint of archived entries", given: []command.Body{archive}, when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, wantErr: fleet.ErrStale, errContains: "begin with 8"},
+		{
+			name: "checkpoint", when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, entries: -1,
+			then: func(t *testing.T, v *state.View) {
+				if len(v.AuditCheckpoints()) != 1 {
+					t.Error(v.AuditCheckpoints())
+				}
+			},
+		},
+		{
+			name:  "segment supersedes checkpoints",
+			given: []command.Body{half, command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, whole},
+			when:  command.TokenDelete{ID: "ta"}, tenant: "acme", then: func(t *testing.T, v *state.View) {
+				if len(v.AuditCheckpoints()) != 0 {
+					t.Error(v.AuditCheckpoints())
+				}
+			},
+		},
+		{
+			name: "checkpoint of archived entries", given: []command.Body{archive},
+			when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, wantErr: fleet.ErrStale,
+			errContains: "begin with 8",
+		},
 	})
 }
 
@@ -180,7 +241,11 @@ func TestJoinTokensReap(t *testing.T) {
 		t.Errorf("%+v", entries)
 	}
 	// A reaped token is rejected as unknown.
-	for _, b := range []command.Body{enroll("j1", "n9", "198.51.100.9"), command.MemberJoin{Token: "jm", Member: fleet.Member{ID: "m9"}}, command.JoinTokensReap{IDs: []fleet.TokenID{"j1"}}} {
+	for _, b := range []command.Body{
+		enroll("j1", "n9", "198.51.100.9"),
+		command.MemberJoin{Token: "jm", Member: fleet.Member{ID: "m9"}},
+		command.JoinTokensReap{IDs: []fleet.TokenID{"j1"}},
+	} {
 		if r := w.apply(t, b); r.Err == nil {
 			t.Errorf("%s with a reaped token was accepted", b.Type())
 		}

@@ -14,9 +14,13 @@ import (
 func BenchmarkApply(b *testing.B) {
 	w := newFixture().mustApply(b, clusterInit())
 	for i := range 1000 {
-		w.mustApply(b, command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d", i)), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
+		w.mustApply(b, command.TenantPut{
+			Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d", i)),
+			Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"},
+		})
 	}
-	entry, err := command.Encode(header(noon), command.TenantPut{ID: "t7", Spec: fleet.TenantSpec{Name: "a tenant", Form: fleet.SecurityEdge, Group: "default"}})
+	entry, err := command.Encode(header(noon),
+		command.TenantPut{ID: "t7", Spec: fleet.TenantSpec{Name: "a tenant", Form: fleet.SecurityEdge, Group: "default"}})
 	if err != nil {
 		b.Fatal(err)
 	}

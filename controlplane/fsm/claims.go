@@ -17,10 +17,13 @@ func (p *processor) claim(h *fleet.Host, b *command.HostPut) (waiting bool, err 
 	rivals := p.tx.RivalHosts(*h)
 	if slices.ContainsFunc(rivals, isProven) || slices.ContainsFunc(p.tx.RivalClaims(*h), isProven) {
 		// The error never names the other tenant.
-		return false, fleet.NewError(fleet.ErrConflict, "host", "%s: %s, or a name above or below it, is protected already by another account; if it is yours, contact support with proof of ownership", fleet.ReasonClaimedElsewhere, h.Name)
+		return false, fleet.NewError(fleet.ErrConflict, "host",
+			"%s: %s, or a name above or below it, is protected already by another account; if it is yours, contact "+
+				"support with proof of ownership", fleet.ReasonClaimedElsewhere, h.Name)
 	}
 	if n := len(p.tx.TenantHosts(h.Tenant)); n >= fleet.MaxHostsPerTenant {
-		return false, fleet.NewError(fleet.ErrTooLarge, "hosts", "tenant %s has %d hosts; the limit is %d", h.Tenant, n, fleet.MaxHostsPerTenant)
+		return false, fleet.NewError(fleet.ErrTooLarge, "hosts", "tenant %s has %d hosts; the limit is %d", h.Tenant, n,
+			fleet.MaxHostsPerTenant)
 	}
 	if err := fleet.ValidateID("label", b.Label); err != nil {
 		return false, err
@@ -35,7 +38,9 @@ func (p *processor) claim(h *fleet.Host, b *command.HostPut) (waiting bool, err 
 		h.Desired.DCVLabel = sibling.Desired.DCV()
 	}
 	unknown := fleet.Condition{State: fleet.ConditionUnknown, Since: p.header.Time, NextCheck: p.header.Time}
-	h.Observed = fleet.HostObserved{Phase: fleet.PhaseClaimed, Status: fleet.StatusPending, Ownership: unknown, Certificate: unknown, Routing: unknown}
+	h.Observed = fleet.HostObserved{
+		Phase: fleet.PhaseClaimed, Status: fleet.StatusPending, Ownership: unknown, Certificate: unknown, Routing: unknown,
+	}
 	return len(rivals) > 0, nil
 }
 

@@ -14,17 +14,24 @@ import (
 
 // prove returns an observation that the tenant's ownership record exists.
 func prove(name fleet.HostName, tenantID fleet.TenantID) command.HostObserve {
-	return command.HostObserve{Name: name, Tenant: tenantID, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}}
+	return command.HostObserve{
+		Name: name, Tenant: tenantID, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}},
+	}
 }
 
 func TestClaims(t *testing.T) {
 	parent := []command.Body{host("shop.example.org", "beta", "ly"), prove("shop.example.org", "beta")}
 	wild := []command.Body{host("*.wild.example.org", "beta", "ly"), prove("*.wild.example.org", "beta")}
 	rejected := func(name string, given []command.Body, tenantID fleet.HostName) testCase {
-		return testCase{name: name, given: given, when: host(tenantID, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"}
+		return testCase{
+			name: name, given: given, when: host(tenantID, "acme", "lz"), wantErr: fleet.ErrConflict,
+			errContains: "CLAIMED_ELSEWHERE", errOmits: "beta",
+		}
 	}
 	claimed := func(name string, given []command.Body, h fleet.HostName, tenantID fleet.TenantID) testCase {
-		return testCase{name: name, given: given, when: host(h, tenantID, "lz"), object: "host/" + string(h), tenant: tenantID}
+		return testCase{
+			name: name, given: given, when: host(h, tenantID, "lz"), object: "host/" + string(h), tenant: tenantID,
+		}
 	}
 	shared := func(name string, given []command.Body, h fleet.HostName, label string) testCase {
 		tc := claimed(name, given, h, "beta")
@@ -53,11 +60,20 @@ func TestClaims(t *testing.T) {
 		shared("base shares DCV record with wildcard", wild, "wild.example.org", "ly"),
 		shared("wildcard shares DCV record with base", parent, "*.shop.example.org", "ly"),
 		shared("recreated name shares DCV record with wildcard", []command.Body{
-			host("shop.example.org", "beta", "ly"), host("*.shop.example.org", "beta", "lx"), command.HostDelete{Name: "shop.example.org", Tenant: "beta"},
+			host("shop.example.org", "beta", "ly"), host("*.shop.example.org", "beta", "lx"),
+			command.HostDelete{Name: "shop.example.org", Tenant: "beta"},
 		}, "shop.example.org", "ly"),
-		shared("no DCV sharing with deleting wildcard", append(slices.Clone(wild), command.HostRetire{Name: "*.wild.example.org", Tenant: "beta"}), "wild.example.org", "lz"),
-		rejected("proof outlives its DNS record", append(slices.Clone(parent), command.HostObserve{Name: "shop.example.org", Tenant: "beta"}), "shop.example.org"),
-		{name: "claim with Consul origin", given: parent, when: with(host("www.shop.example.org", "acme", "lz"), func(b *command.HostPut) { b.Spec = spec("consul://web") }), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE"},
+		shared("no DCV sharing with deleting wildcard",
+			append(slices.Clone(wild), command.HostRetire{Name: "*.wild.example.org", Tenant: "beta"}),
+			"wild.example.org", "lz"),
+		rejected("proof outlives its DNS record",
+			append(slices.Clone(parent), command.HostObserve{Name: "shop.example.org", Tenant: "beta"}), "shop.example.org"),
+		{
+			name:  "claim with Consul origin",
+			given: parent, when: with(host("www.shop.example.org", "acme", "lz"), func(b *command.HostPut) {
+				b.Spec = spec("consul://web")
+			}), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE",
+		},
 	})
 }
 
@@ -79,36 +95,60 @@ func TestClaims_Waiting(t *testing.T) {
 				t.Errorf("got %+v, want %+v", h.Desired, want)
 			}
 		}},
-		{name: "no DCV sharing across tenants", when: host("*."+name, "beta", "ly"), tenant: "beta", then: func(t *testing.T, v *state.View) {
-			if h, _, _ := v.TenantHost("beta", "*."+name); h.Desired.DCV() != "ly" {
-				t.Errorf("DCV label = %s, want ly", h.Desired.DCV())
-			}
-		}},
-		{name: "update does not affect the host", given: waiting, when: updateHost(name, "beta", "https://203.0.113.77"), tenant: "beta", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Host(name); h.Tenant != "acme" || h.Spec.Origins[0].URL != "https://203.0.113.10" {
-				t.Errorf("host = %+v, want acme's, unchanged", h)
-			}
-		}},
-		{name: "deletion does not affect the certificate", given: waiting, when: command.HostRetire{Name: name, Tenant: "beta"}, tenant: "beta", then: func(t *testing.T, v *state.View) {
-			missing("beta")(t, v)
-			if _, ok := v.Certificate(name); !ok {
-				t.Error("acme's certificate is gone")
-			}
-		}},
+		{
+			name: "no DCV sharing across tenants", when: host("*."+name, "beta", "ly"), tenant: "beta",
+			then: func(t *testing.T, v *state.View) {
+				if h, _, _ := v.TenantHost("beta", "*."+name); h.Desired.DCV() != "ly" {
+					t.Errorf("DCV label = %s, want ly", h.Desired.DCV())
+				}
+			},
+		},
+		{
+			name: "update does not affect the host", given: waiting,
+			when: updateHost(name, "beta", "https://203.0.113.77"), tenant: "beta", then: func(t *testing.T, v *state.View) {
+				if h, _ := v.Host(name); h.Tenant != "acme" || h.Spec.Origins[0].URL != "https://203.0.113.10" {
+					t.Errorf("host = %+v, want acme's, unchanged", h)
+				}
+			},
+		},
+		{
+			name: "deletion does not affect the certificate", given: waiting,
+			when: command.HostRetire{Name: name, Tenant: "beta"}, tenant: "beta", then: func(t *testing.T, v *state.View) {
+				missing("beta")(t, v)
+				if _, ok := v.Certificate(name); !ok {
+					t.Error("acme's certificate is gone")
+				}
+			},
+		},
 		{name: "order is rejected", given: waiting, when: order("ob", name, "beta", 9), wantErr: fleet.ErrNotFound},
-		{name: "blocks tenant deletion", given: []command.Body{tenant("x"), host(name, "x", "ly")}, when: command.TenantDelete{ID: "x"}, wantErr: fleet.ErrConflict},
-		{name: "proof evicts the host", given: waiting, when: prove(name, "beta"), operation: "host_retire", tenant: "acme", reason: "another account proved", then: missing("acme")},
-		{name: "evicted by the host's proof", given: waiting, when: prove(name, "acme"), operation: "host_retire", tenant: "beta", reason: "another account proved", then: missing("beta")},
+		{
+			name: "blocks tenant deletion", given: []command.Body{tenant("x"), host(name, "x", "ly")},
+			when: command.TenantDelete{ID: "x"}, wantErr: fleet.ErrConflict,
+		},
+		{
+			name: "proof evicts the host", given: waiting, when: prove(name, "beta"), operation: "host_retire",
+			tenant: "acme", reason: "another account proved", then: missing("acme"),
+		},
+		{
+			name: "evicted by the host's proof", given: waiting, when: prove(name, "acme"), operation: "host_retire",
+			tenant: "beta", reason: "another account proved", then: missing("beta"),
+		},
 		{name: "late proof of the loser", given: proven, when: prove(name, "acme"), wantErr: fleet.ErrConflict},
-		{name: "proven claim excludes others", given: proven, when: host("x."+name, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta"},
-		{name: "promotion inherits nothing", given: proven, when: command.HostDelete{Name: name, Tenant: "acme"}, tenant: "acme", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Host(name); h.Tenant != "beta" || h.Desired.Label != "ly" || h.Unproven() {
-				t.Errorf("host = %+v, want beta's, proven", h)
-			}
-			if _, ok := v.Certificate(name); ok || len(v.Challenges()) > 0 {
-				t.Error("beta inherited a certificate or a challenge")
-			}
-		}},
+		{
+			name: "proven claim excludes others", given: proven, when: host("x."+name, "acme", "lz"),
+			wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "beta",
+		},
+		{
+			name: "promotion inherits nothing", given: proven, when: command.HostDelete{Name: name, Tenant: "acme"},
+			tenant: "acme", then: func(t *testing.T, v *state.View) {
+				if h, _ := v.Host(name); h.Tenant != "beta" || h.Desired.Label != "ly" || h.Unproven() {
+					t.Errorf("host = %+v, want beta's, proven", h)
+				}
+				if _, ok := v.Certificate(name); ok || len(v.Challenges()) > 0 {
+					t.Error("beta inherited a certificate or a challenge")
+				}
+			},
+		},
 	})
 }
 
@@ -116,7 +156,8 @@ func TestClaims_Waiting(t *testing.T) {
 // overlaps a proven one, only a proof removes another tenant's claim, and hosts of different tenants never overlap.
 func TestClaims_RandomHistories(t *testing.T) {
 	names := []fleet.HostName{
-		"t.example", "*.t.example", "a.t.example", "*.a.t.example", "b.t.example", "x.a.t.example", "y.x.a.t.example", "*.x.a.t.example", "at.example", "a.at.example",
+		"t.example", "*.t.example", "a.t.example", "*.a.t.example", "b.t.example", "x.a.t.example", "y.x.a.t.example",
+		"*.x.a.t.example", "at.example", "a.at.example",
 	}
 	for seed := range uint64(30) {
 		w, d := newFixture().mustApply(t, clusterInit(), tenant("t1"), tenant("t2"), tenant("t3")), newGenerator(seed)
@@ -189,7 +230,8 @@ func compareClaims(v *state.View, model map[claimKey]*claimState) string {
 		case waiting != slices.ContainsFunc(hosts, conflicts):
 			return fmt.Sprintf("%v: waiting = %t, want true exactly if it overlaps another tenant's host", k, waiting)
 		case !waiting && !h.Deleting() && v.Contested(h) != slices.ContainsFunc(claims, conflicts):
-			return fmt.Sprintf("%v: contested = %t, want true exactly if it overlaps another tenant's claim", k, v.Contested(h))
+			return fmt.Sprintf("%v: contested = %t, want true exactly if it overlaps another tenant's claim",
+				k, v.Contested(h))
 		}
 	}
 	return ""

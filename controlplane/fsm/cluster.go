@@ -20,7 +20,8 @@ func (p *processor) clusterInit(b *command.ClusterInit) (any, error) {
 		return nil, err
 	}
 	if b.Token.Role != fleet.RoleOperator {
-		return nil, fleet.Invalid("role", "the first token of a cluster must have the role operator, not %q", string(b.Token.Role))
+		return nil, fleet.Invalid("role", "the first token of a cluster must have the role operator, not %q",
+			string(b.Token.Role))
 	}
 	if err := checkToken(b.Token); err != nil {
 		return nil, err
@@ -30,7 +31,9 @@ func (p *processor) clusterInit(b *command.ClusterInit) (any, error) {
 	m := b.Member
 	m.Meta = p.meta(fleet.Meta{})
 	p.tx.PutMember(m)
-	p.tx.PutGroup(fleet.Group{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}, Meta: p.meta(fleet.Meta{})})
+	p.tx.PutGroup(fleet.Group{
+		Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}, Meta: p.meta(fleet.Meta{}),
+	})
 	t := b.Token
 	t.Meta = p.meta(fleet.Meta{})
 	p.tx.PutToken(t)
@@ -42,7 +45,8 @@ func (p *processor) memberJoin(b *command.MemberJoin) (any, error) {
 		return nil, err
 	}
 	if _, taken := p.tx.Member(b.Member.ID); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "member", "member ID %s is in use: choose another, or remove that member if it is permanently lost", b.Member.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "member",
+			"member ID %s is in use: choose another, or remove that member if it is permanently lost", b.Member.ID)
 	}
 	if _, err := p.consumeJoinToken(b.Token, fleet.JoinMember, string(b.Member.ID)); err != nil {
 		return nil, err
@@ -106,9 +110,11 @@ func (p *processor) consumeJoinToken(id fleet.TokenID, kind fleet.JoinKind, used
 	case !ok || t.Kind != kind:
 		return t, fleet.NewError(fleet.ErrDenied, "token", "unknown join token: request a new token from an operator")
 	case t.UsedBy != "":
-		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s has already been used by another %s: request a new token from an operator", id, kind)
+		return t, fleet.NewError(fleet.ErrDenied, "token",
+			"join token %s has already been used by another %s: request a new token from an operator", id, kind)
 	case !p.header.Time.Before(t.ExpiresAt):
-		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s expired at %s: request a new token from an operator", id, t.ExpiresAt.Format("15:04:05 MST"))
+		return t, fleet.NewError(fleet.ErrDenied, "token",
+			"join token %s expired at %s: request a new token from an operator", id, t.ExpiresAt.Format("15:04:05 MST"))
 	}
 	t.UsedBy = usedBy
 	t.Meta = p.meta(t.Meta)
@@ -149,7 +155,8 @@ func (p *processor) memberRetire(b *command.MemberRetire) error {
 // checkNotRemoved rejects a member that was removed and has not rejoined.
 func (p *processor) checkNotRemoved(m fleet.Member) error {
 	if _, removed := p.tx.RemovedMember(m.ID, m.Join); removed {
-		return fleet.NewError(fleet.ErrDenied, "id", "member %s was removed from the cluster: join it again with a new token and an empty data directory", m.ID)
+		return fleet.NewError(fleet.ErrDenied, "id",
+			"member %s was removed from the cluster: join it again with a new token and an empty data directory", m.ID)
 	}
 	return nil
 }

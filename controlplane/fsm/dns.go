@@ -20,7 +20,8 @@ func (p *processor) regionPut(b *command.RegionPut) (any, error) {
 	if !ok && !b.Withdraw {
 		return nil, fleet.NewError(fleet.ErrConflict, "region", "region %s is not withdrawn", b.Name)
 	}
-	if err := checkPreconditions(command.Put{Create: !ok, IfRevision: b.IfRevision}, ok, before.Meta, "region "+string(b.Name)); err != nil {
+	if err := checkPreconditions(command.Put{Create: !ok, IfRevision: b.IfRevision}, ok, before.Meta,
+		"region "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	r := fleet.Region{Name: b.Name, Meta: p.meta(before.Meta)}
@@ -48,19 +49,23 @@ func (p *processor) checkWithdrawal(b *command.RegionPut, nodes []fleet.Node) er
 	hasHealthyNode := func(g fleet.GroupName, regions []fleet.RegionName) bool {
 		return slices.ContainsFunc(nodes, func(n fleet.Node) bool {
 			reason, known := n.DNSExclusionReason(withdrawn)
-			return known && reason == "" && n.Healthy() && n.Spec.Group == g && (len(regions) == 0 || slices.Contains(regions, n.Spec.Region))
+			return known && reason == "" && n.Healthy() && n.Spec.Group == g && (len(regions) == 0 ||
+				slices.Contains(regions, n.Spec.Region))
 		})
 	}
 	for _, n := range nodes {
 		if n.Spec.Region == b.Name && !hasHealthyNode(n.Spec.Group, nil) {
-			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node of group %s is left in DNS: add nodes elsewhere first, or force "+
-				"the withdrawal and leave its hosts without an address", b.Name, n.Spec.Group)
+			return fleet.NewError(fleet.ErrConflict, "region",
+				"without region %s no healthy node of group %s is left in DNS: add nodes elsewhere first, or force "+
+					"the withdrawal and leave its hosts without an address", b.Name, n.Spec.Group)
 		}
 	}
 	for _, s := range p.tx.DNSSets() {
 		if slices.Contains(s.Regions, b.Name) && !hasHealthyNode(s.Group, s.Regions) {
-			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node is left in DNS for hosts of group %s that are bound to %s: add "+
-				"regions to these hosts first, or force the withdrawal and leave them without an address", b.Name, s.Group, regionNames(s.Regions))
+			return fleet.NewError(fleet.ErrConflict, "region",
+				"without region %s no healthy node is left in DNS for hosts of group %s that are bound to %s: add "+
+					"regions to these hosts first, or force the withdrawal and leave them without an address", b.Name,
+				s.Group, regionNames(s.Regions))
 		}
 	}
 	return nil

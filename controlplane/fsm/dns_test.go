@@ -16,9 +16,15 @@ func (d generator) zone() command.Body {
 		return d.releases()
 	}
 	if d.IntN(2) == 0 {
-		return command.RegionPut{Name: pick[fleet.RegionName](d, "eu", "us", "Bad"), Withdraw: d.IntN(2) == 0, Force: d.IntN(2) == 0, IfRevision: d.put().IfRevision}
+		return command.RegionPut{
+			Name: pick[fleet.RegionName](d, "eu", "us", "Bad"), Withdraw: d.IntN(2) == 0, Force: d.IntN(2) == 0,
+			IfRevision: d.put().IfRevision,
+		}
 	}
-	return command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet(d.group(), pick[fleet.RegionName](d, "eu", "us"))}, Removed: []string{pick(d, "default", "default/us")}}
+	return command.DNSSetsPut{
+		Sets:    []fleet.DNSSet{dnsSet(d.group(), pick[fleet.RegionName](d, "eu", "us"))},
+		Removed: []string{pick(d, "default", "default/us")},
+	}
 }
 
 func dnsSet(g fleet.GroupName, regions ...fleet.RegionName) fleet.DNSSet {
@@ -31,13 +37,17 @@ func serving(id fleet.NodeID) command.NodeReport {
 
 func TestRegionPut(t *testing.T) {
 	inUS := command.NodePut{ID: "n2", Spec: with(nodeSpec("198.51.100.2"), func(s *fleet.NodeSpec) { s.Region = "us" })}
-	two := []command.Body{enroll("j2", "n2", "198.51.100.2"), inUS, command.NodesReport{Reports: []command.NodeReport{serving("n1"), serving("n2")}}}
+	two := []command.Body{
+		enroll("j2", "n2", "198.51.100.2"), inUS,
+		command.NodesReport{Reports: []command.NodeReport{serving("n1"), serving("n2")}},
+	}
 	withdraw := command.RegionPut{Name: "eu", Withdraw: true}
 	wantRegion := func(withdrawn, forced bool) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			r, _ := v.Region("eu")
-			if (r.Withdrawn != nil) != withdrawn || withdrawn && (r.Withdrawn.Forced != forced || r.Withdrawn.Reason != "test" || !r.Withdrawn.At.Equal(noon)) {
+			if (r.Withdrawn != nil) != withdrawn ||
+				withdrawn && (r.Withdrawn.Forced != forced || r.Withdrawn.Reason != "test" || !r.Withdrawn.At.Equal(noon)) {
 				t.Errorf("%+v", r.Withdrawn)
 			}
 			if got := len(v.Withdrawn()); (got == 1) != withdrawn {
@@ -47,19 +57,56 @@ func TestRegionPut(t *testing.T) {
 	}
 	runCases(t, []testCase{
 		{name: "withdraw", given: two, when: withdraw, object: "region/eu", then: wantRegion(true, false)},
-		{name: "last region", given: two[2:], when: withdraw, wantErr: fleet.ErrConflict, errContains: "no healthy node of group default is left"},
-		{name: "other regions withdrawn", given: append(two, command.RegionPut{Name: "us", Withdraw: true}), when: withdraw, wantErr: fleet.ErrConflict, errContains: "force"},
-		{name: "other nodes cordoned", given: append(two, command.NodePut{ID: "n2", Spec: with(inUS.Spec, func(s *fleet.NodeSpec) { s.Cordoned = true })}), when: withdraw, wantErr: fleet.ErrConflict},
+		{
+			name: "last region", given: two[2:], when: withdraw, wantErr: fleet.ErrConflict,
+			errContains: "no healthy node of group default is left",
+		},
+		{
+			name: "other regions withdrawn", given: append(two, command.RegionPut{Name: "us", Withdraw: true}),
+			when: withdraw, wantErr: fleet.ErrConflict, errContains: "force",
+		},
+		{
+			name: "other nodes cordoned",
+			given: append(two, command.NodePut{
+				ID: "n2", Spec: with(inUS.Spec, func(s *fleet.NodeSpec) { s.Cordoned = true }),
+			}), when: withdraw, wantErr: fleet.ErrConflict,
+		},
 		{name: "other nodes down", given: two[:2], when: withdraw, wantErr: fleet.ErrConflict},
-		{name: "hosts restricted to the region", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu")}}), when: withdraw, wantErr: fleet.ErrConflict, errContains: "bound to eu"},
-		{name: "hosts with another region", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu", "us")}}), when: withdraw, object: "region/eu"},
-		{name: "force", when: command.RegionPut{Name: "eu", Withdraw: true, Force: true}, object: "region/eu", then: wantRegion(true, true)},
-		{name: "region without nodes", when: command.RegionPut{Name: "mars", Withdraw: true}, wantErr: fleet.ErrNotFound, errContains: "no node is in region mars"},
+		{
+			name:  "hosts restricted to the region",
+			given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu")}}), when: withdraw,
+			wantErr: fleet.ErrConflict, errContains: "bound to eu",
+		},
+		{
+			name:  "hosts with another region",
+			given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu", "us")}}), when: withdraw,
+			object: "region/eu",
+		},
+		{
+			name: "force", when: command.RegionPut{Name: "eu", Withdraw: true, Force: true}, object: "region/eu",
+			then: wantRegion(true, true),
+		},
+		{
+			name: "region without nodes", when: command.RegionPut{Name: "mars", Withdraw: true},
+			wantErr: fleet.ErrNotFound, errContains: "no node is in region mars",
+		},
 		{name: "invalid name", when: command.RegionPut{Name: "Bad", Withdraw: true}, wantErr: fleet.ErrInvalid},
-		{name: "restore", given: append(two, withdraw), when: command.RegionPut{Name: "eu"}, object: "region/eu", then: wantRegion(false, false)},
-		{name: "restore twice", given: append(two, withdraw, command.RegionPut{Name: "eu"}), when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict, errContains: "is not withdrawn"},
-		{name: "restore without withdrawal", when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict, errContains: "is not withdrawn"},
-		{name: "stale revision", given: append(two, withdraw), when: command.RegionPut{Name: "eu", IfRevision: 1}, wantErr: fleet.ErrChanged},
+		{
+			name: "restore", given: append(two, withdraw), when: command.RegionPut{Name: "eu"}, object: "region/eu",
+			then: wantRegion(false, false),
+		},
+		{
+			name: "restore twice", given: append(two, withdraw, command.RegionPut{Name: "eu"}),
+			when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict, errContains: "is not withdrawn",
+		},
+		{
+			name: "restore without withdrawal", when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict,
+			errContains: "is not withdrawn",
+		},
+		{
+			name: "stale revision", given: append(two, withdraw), when: command.RegionPut{Name: "eu", IfRevision: 1},
+			wantErr: fleet.ErrChanged,
+		},
 	})
 }
 
@@ -79,13 +126,25 @@ func TestDNSSetsPut(t *testing.T) {
 	}
 	runCases(t, []testCase{
 		{name: "put", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set}}, entries: -1, then: wantKeys("default/eu")},
-		{name: "stale revision is skipped", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set}}}, when: command.DNSSetsPut{Sets: []fleet.DNSSet{with(set, func(s *fleet.DNSSet) { s.Nodes = nil })}}, entries: -1, then: func(t *testing.T, v *state.View) {
-			if s, _ := v.DNSSet("default/eu"); len(s.Nodes) != 1 {
-				t.Errorf("%+v", s)
-			}
-		}},
-		{name: "delete", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}}, when: command.DNSSetsPut{Removed: []string{"default/eu"}}, entries: -1, then: wantKeys("default")},
-		{name: "mismatched key", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set, with(set, func(s *fleet.DNSSet) { s.Key = "default/us" })}}, wantErr: fleet.ErrInvalid},
+		{
+			name: "stale revision is skipped", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set}}},
+			when:    command.DNSSetsPut{Sets: []fleet.DNSSet{with(set, func(s *fleet.DNSSet) { s.Nodes = nil })}},
+			entries: -1, then: func(t *testing.T, v *state.View) {
+				if s, _ := v.DNSSet("default/eu"); len(s.Nodes) != 1 {
+					t.Errorf("%+v", s)
+				}
+			},
+		},
+		{
+			name: "delete", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}},
+			when: command.DNSSetsPut{Removed: []string{"default/eu"}}, entries: -1, then: wantKeys("default"),
+		},
+		{
+			name: "mismatched key",
+			when: command.DNSSetsPut{
+				Sets: []fleet.DNSSet{set, with(set, func(s *fleet.DNSSet) { s.Key = "default/us" })},
+			}, wantErr: fleet.ErrInvalid,
+		},
 	})
 }
 

@@ -37,7 +37,10 @@ func newFixture() *fixture {
 }
 
 func header(now time.Time) command.Header {
-	return command.Header{Time: now, Actor: fleet.Actor{Name: "tok", Party: fleet.Vendor, Source: "192.0.2.9"}, RequestID: "req", Reason: "test"}
+	return command.Header{
+		Time: now, Actor: fleet.Actor{Name: "tok", Party: fleet.Vendor, Source: "192.0.2.9"},
+		RequestID: "req", Reason: "test",
+	}
 }
 
 // apply encodes a command and applies it as the next log entry.
@@ -104,7 +107,8 @@ func (w *fixture) rows(t testing.TB) string {
 	lines := strings.Split(b.String(), "\n")
 	out := lines[:0]
 	for _, l := range lines {
-		if !strings.HasPrefix(l, `{"table":"applied"`) && !strings.HasPrefix(l, `{"rows"`) && !strings.HasPrefix(l, `{"sha256"`) {
+		if !strings.HasPrefix(l, `{"table":"applied"`) && !strings.HasPrefix(l, `{"rows"`) &&
+			!strings.HasPrefix(l, `{"sha256"`) {
 			out = append(out, l)
 		}
 	}
@@ -152,7 +156,9 @@ func clusterInit() command.ClusterInit {
 				ID: "c1", Zone: "edge.example.net", MemberCA: "pem", AuditKey: auditKey().Public().(ed25519.PublicKey),
 				ManifestKeys: [][]byte{manifestKey}, RecoveryKey: publicOf(recoveryKey),
 			},
-			Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: encryptedSecret(), fleet.SecretNodeCA: encryptedSecret()},
+			Secrets: map[fleet.SecretName]fleet.Sealed{
+				fleet.SecretManifestKey: encryptedSecret(), fleet.SecretNodeCA: encryptedSecret(),
+			},
 		},
 		Member: fleet.Member{ID: "m1", API: "127.0.0.1:1"},
 		Token:  operatorToken("op1").Token,
@@ -160,15 +166,21 @@ func clusterInit() command.ClusterInit {
 }
 
 func operatorToken(id fleet.TokenID) command.TokenIssue {
-	return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleOperator}, Hash: secretHash}}
+	return command.TokenIssue{
+		Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleOperator}, Hash: secretHash},
+	}
 }
 
 func tenantToken(id fleet.TokenID, tenant fleet.TenantID) command.TokenIssue {
-	return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleTenant, Tenant: tenant}, Hash: secretHash}}
+	return command.TokenIssue{
+		Token: fleet.TokenRecord{Token: fleet.Token{ID: id, Role: fleet.RoleTenant, Tenant: tenant}, Hash: secretHash},
+	}
 }
 
 func tenant(id fleet.TenantID) command.TenantPut {
-	return command.TenantPut{Put: create, ID: id, Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}}
+	return command.TenantPut{
+		Put: create, ID: id, Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+	}
 }
 
 var create = command.Put{Create: true}
@@ -192,7 +204,10 @@ func with[T any](b T, change func(*T)) T {
 }
 
 func rule(id fleet.RuleID, tenantID fleet.TenantID) command.RulePut {
-	return command.RulePut{Put: create, ID: id, Tenant: tenantID, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}
+	return command.RulePut{
+		Put: create, ID: id, Tenant: tenantID,
+		Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom},
+	}
 }
 
 func joinToken(id fleet.TokenID, kind fleet.JoinKind) command.JoinTokenPut {
@@ -205,32 +220,43 @@ func joinToken(id fleet.TokenID, kind fleet.JoinKind) command.JoinTokenPut {
 
 func enroll(token fleet.TokenID, id fleet.NodeID, addr string) command.NodeEnroll {
 	return command.NodeEnroll{
-		Token: token, ID: id, Spec: fleet.NodeSpec{Group: "of-the-node's-choice", Region: "moon", Cordoned: true, Addresses: []netip.Addr{netip.MustParseAddr(addr)}},
+		Token: token,
+		ID:    id, Spec: fleet.NodeSpec{
+			Group: "of-the-node's-choice", Region: "moon", Cordoned: true, Addresses: []netip.Addr{netip.MustParseAddr(addr)},
+		},
 		Identity: fleet.NodeIdentity{SPKI: "spki", HPKE: []byte("public"), NotAfter: noon.Add(24 * time.Hour)},
 	}
 }
 
 func order(id fleet.OrderID, h fleet.HostName, tenantID fleet.TenantID, generation uint64) command.OrderPut {
 	return command.OrderPut{Put: create, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: id, Host: h, Tenant: tenantID, Generation: generation, Challenge: fleet.ChallengeDNS01, State: fleet.OrderQueued},
-		Key:   encryptedSecret(), CSR: []byte("csr"), SPKI: "spki-1",
+		Order: fleet.Order{
+			ID: id, Host: h, Tenant: tenantID, Generation: generation, Challenge: fleet.ChallengeDNS01,
+			State: fleet.OrderQueued,
+		},
+		Key: encryptedSecret(), CSR: []byte("csr"), SPKI: "spki-1",
 	}}
 }
 
 func commit(o fleet.OrderID, h fleet.HostName, tenantID fleet.TenantID, generation uint64) command.CertificateCommit {
 	return command.CertificateCommit{Order: o, Certificate: fleet.CertificateRecord{
-		Certificate: fleet.Certificate{Host: h, Tenant: tenantID, Generation: generation, SPKI: "spki-1", Chain: "pem", NotAfter: noon.Add(time.Hour)},
-		Key:         encryptedSecret(),
+		Certificate: fleet.Certificate{
+			Host: h, Tenant: tenantID, Generation: generation, SPKI: "spki-1", Chain: "pem", NotAfter: noon.Add(time.Hour),
+		},
+		Key: encryptedSecret(),
 	}}
 }
 
 func challenge(h fleet.HostName, via fleet.ChallengeType, token string) command.ChallengePut {
-	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "other", Token: token, Response: "response"}}
+	return command.ChallengePut{
+		Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "other", Token: token, Response: "response"},
+	}
 }
 
 func advanceManifest(kind fleet.ManifestKind, generation uint64) command.ManifestsAdvance {
 	return command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{
-		Group: fleet.DefaultGroup, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf([]byte{byte(generation)}),
+		Group: fleet.DefaultGroup, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation},
+		Root: fleet.DigestOf([]byte{byte(generation)}),
 	}}}
 }
 
@@ -328,7 +354,8 @@ func (tc testCase) checkAudit(t *testing.T, entries []fleet.AuditEntry) {
 		t.Fatalf("got %d audit entries, want %d", len(entries), want)
 	}
 	for _, e := range entries {
-		if e.Operation != cmp.Or(tc.operation, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" || e.RequestID != "req" || !strings.HasPrefix(e.Reason, cmp.Or(tc.reason, "test")) || !e.Time.Equal(noon) {
+		if e.Operation != cmp.Or(tc.operation, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" ||
+			e.RequestID != "req" || !strings.HasPrefix(e.Reason, cmp.Or(tc.reason, "test")) || !e.Time.Equal(noon) {
 			t.Errorf("audit entry has the wrong operation, actor, reason or time: %+v", e)
 		}
 		if tc.object != "" && e.Object != tc.object || e.Tenant != tc.tenant {

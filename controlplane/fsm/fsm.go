@@ -145,7 +145,9 @@ func checkPreconditions(put command.Put, exists bool, current fleet.Meta, name s
 	case !put.Create && !exists:
 		return fleet.NewError(fleet.ErrNotFound, "", "%s does not exist", name)
 	case put.IfRevision != 0 && put.IfRevision != current.Revision:
-		return fleet.NewError(fleet.ErrChanged, "revision", "%s was modified concurrently: it is at revision %d, not %d; reload it and retry", name, current.Revision, put.IfRevision)
+		return fleet.NewError(fleet.ErrChanged, "revision",
+			"%s was modified concurrently: it is at revision %d, not %d; reload it and retry", name,
+			current.Revision, put.IfRevision)
 	}
 	return nil
 }

@@ -15,7 +15,8 @@ import (
 
 func TestApply_AllCommandTypes(t *testing.T) {
 	for _, typ := range command.Types() {
-		_, b, err := command.Decode(append([]byte{1, byte(typ)}, `{"header":{"time":"2026-01-01T00:00:00Z","name":"a","party":"vendor"},"body":{}}`...))
+		_, b, err := command.Decode(append([]byte{1, byte(typ)},
+			`{"header":{"time":"2026-01-01T00:00:00Z","name":"a","party":"vendor"},"body":{}}`...))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -36,8 +37,11 @@ func TestApply_PanicsOnUndecodableEntry(t *testing.T) {
 		data      []byte
 		wantPanic []string
 	}{
-		"unknown command": {[]byte("\x01\x7f{}"), []string{"log entry 99", "term 7", "halting to avoid divergence", "unknown command 127", "upgrade"}},
-		"corrupt entry":   {[]byte("rubbish"), []string{"log entry 99", "its log is corrupt"}},
+		"unknown command": {
+			[]byte("\x01\x7f{}"),
+			[]string{"log entry 99", "term 7", "halting to avoid divergence", "unknown command 127", "upgrade"},
+		},
+		"corrupt entry": {[]byte("rubbish"), []string{"log entry 99", "its log is corrupt"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
@@ -73,7 +77,10 @@ func TestApply_Meta(t *testing.T) {
 	w := populated(t)
 	before, _ := w.state.Read().Tenant("acme")
 	w.now = w.now.Add(60e9)
-	w.mustApply(t, command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Name: "x", Form: fleet.SecurityEdge, Group: "default"}, Put: command.Put{IfRevision: before.Revision}})
+	w.mustApply(t, command.TenantPut{
+		ID: "acme", Spec: fleet.TenantSpec{Name: "x", Form: fleet.SecurityEdge, Group: "default"},
+		Put: command.Put{IfRevision: before.Revision},
+	})
 	after, _ := w.state.Read().Tenant("acme")
 	if after.Revision != w.index || !after.CreatedAt.Equal(noon) || !after.UpdatedAt.Equal(w.now) {
 		t.Errorf("%+v at index %d", after.Meta, w.index)
@@ -160,7 +167,10 @@ func TestApply_PreservesViews(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.mustApply(t, command.NodesReport{Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp}}}}, command.HostDelete{Name: "a.example.com", Tenant: "acme"}, joinToken("j9", fleet.JoinMember), command.MemberJoin{Token: "j9", Member: fleet.Member{ID: "m9"}})
+	w.mustApply(t, command.NodesReport{
+		Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp}}},
+	}, command.HostDelete{Name: "a.example.com", Tenant: "acme"}, joinToken("j9", fleet.JoinMember),
+		command.MemberJoin{Token: "j9", Member: fleet.Member{ID: "m9"}})
 	if after, err := v.Hash(); err != nil || after != before {
 		t.Error("existing view changed", err)
 	}

@@ -22,7 +22,10 @@ func (p *processor) hostPut(b *command.HostPut) (any, error) {
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)
 	}
-	h := fleet.Host{Name: b.Name, Tenant: b.Tenant, Spec: b.Spec, Desired: before.Desired, Observed: before.Observed, Meta: p.meta(before.Meta)}
+	h := fleet.Host{
+		Name: b.Name, Tenant: b.Tenant, Spec: b.Spec, Desired: before.Desired, Observed: before.Observed,
+		Meta: p.meta(before.Meta),
+	}
 	if !exists {
 		var err error
 		if waiting, err = p.claim(&h, b); err != nil {
@@ -37,7 +40,8 @@ func (p *processor) hostPut(b *command.HostPut) (any, error) {
 	}
 	cluster, _ := p.tx.Cluster()
 	if h.Name.Within(cluster.Zone) {
-		return nil, fleet.Invalid("host", "%s is in the edge zone %s, which is reserved: use a name in your domain", h.Name, cluster.Zone)
+		return nil, fleet.Invalid("host", "%s is in the edge zone %s, which is reserved: use a name in your domain",
+			h.Name, cluster.Zone)
 	}
 	servers := h
 	if slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) {
@@ -127,11 +131,15 @@ func (p *processor) challengePut(b *command.ChallengePut) error {
 		return fleet.Invalid("type", "%q is not a challenge type: use dns-01, http-01 or tls-alpn-01", string(c.Type))
 	}
 	if n := len(c.Token); n == 0 || n > maxChallenge || len(c.Response) > maxChallenge {
-		return fleet.Invalid("token", "challenge token has %d bytes and its response %d; each must have 1 to %d", n, len(c.Response), maxChallenge)
+		return fleet.Invalid("token", "challenge token has %d bytes and its response %d; each must have 1 to %d", n,
+			len(c.Response), maxChallenge)
 	}
 	if o := c.Exclusion; o != nil {
-		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeExclusions || o.Until.After(p.header.Time.Add(fleet.MaxChallengeExclusionTime)) {
-			return fleet.Invalid("exclusion", "challenge excludes %d nodes from DNS until %s; it must exclude 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
+		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeExclusions ||
+			o.Until.After(p.header.Time.Add(fleet.MaxChallengeExclusionTime)) {
+			return fleet.Invalid("exclusion",
+				"challenge excludes %d nodes from DNS until %s; it must exclude 1 to %d, for at most %s", n, o.Until,
+				fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
 		}
 	}
 	c.Tenant, c.CreatedAt = h.Tenant, p.header.Time
@@ -162,15 +170,19 @@ func (p *processor) orderPut(b *command.OrderPut) (any, error) {
 		return nil, err
 	}
 	if ok && (before.Host != o.Host || before.Generation != o.Generation || before.SPKI != o.SPKI) {
-		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is for generation %d of %s: a different host, generation or key needs a new order", o.ID, before.Generation, before.Host)
+		return nil, fleet.NewError(fleet.ErrConflict, "order",
+			"order %s is for generation %d of %s: a different host, generation or key needs a new order", o.ID,
+			before.Generation, before.Host)
 	}
 	for _, other := range p.tx.OrdersOf(o.Host) {
 		if !ok && other.State == fleet.OrderQueued {
-			return nil, fleet.NewError(fleet.ErrConflict, "order", "host %s already has order %s in progress", o.Host, other.ID)
+			return nil, fleet.NewError(fleet.ErrConflict, "order", "host %s already has order %s in progress",
+				o.Host, other.ID)
 		}
 	}
 	if len(o.FailedValidations) > fleet.MaxOrderFailures {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "failed_validations", "order has %d recorded failures; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "failed_validations",
+			"order has %d recorded failures; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
 	}
 	if ok {
 		o.Key = before.Key // the proposer's copy may predate re-encryption
@@ -187,11 +199,13 @@ func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error)
 	}
 	c := b.Certificate
 	if c.Host != o.Host || c.Tenant != o.Tenant || c.Generation != o.Generation || c.SPKI != o.SPKI {
-		return nil, fleet.NewError(fleet.ErrConflict, "certificate", "certificate does not belong to order %s of %s", o.ID, o.Host)
+		return nil, fleet.NewError(fleet.ErrConflict, "certificate", "certificate does not belong to order %s of %s",
+			o.ID, o.Host)
 	}
 	before, exists := p.tx.Certificate(c.Host)
 	if exists && before.Generation >= c.Generation {
-		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s already has certificate generation %d", c.Host, before.Generation)
+		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s already has certificate generation %d",
+			c.Host, before.Generation)
 	}
 	c.Key, c.CA, c.Meta = o.Key, o.CA, p.meta(before.Meta)
 	if exists {
@@ -199,7 +213,8 @@ func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error)
 	}
 	p.tx.PutCertificate(c)
 	p.deleteOrders(c.Host) // the certificate replaces the finished order
-	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, exists), c.Certificate)
+	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, exists),
+		c.Certificate)
 }
 
 // hostRetire deletes a host's certificates, orders and challenges. The name stays reserved until the nodes have stopped
@@ -225,7 +240,9 @@ func (p *processor) hostRetire(b *command.HostRetire) (any, error) {
 	h.Meta = p.meta(before.Meta)
 	h.Desired.DeletingSince = p.header.Time
 	unknown := fleet.Condition{State: fleet.ConditionUnknown, Message: "the host is being deleted", Since: p.header.Time}
-	h.Observed = fleet.HostObserved{Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: unknown, Certificate: unknown, Routing: unknown}
+	h.Observed = fleet.HostObserved{
+		Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: unknown, Certificate: unknown, Routing: unknown,
+	}
 	p.tx.PutHost(h)
 	return h, p.audit(b, "host/"+string(h.Name), h.Tenant, before, h)
 }
@@ -235,8 +252,9 @@ func checkNotDeleting(h fleet.Host) error {
 	if !h.Deleting() {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted: the name becomes available when all nodes have stopped serving it, "+
-		"normally within seconds (see 'fleetctl host show %[1]s')", h.Name)
+	return fleet.NewError(fleet.ErrConflict, "host",
+		"host %s is being deleted: the name becomes available when all nodes have stopped serving it, "+
+			"normally within seconds (see 'fleetctl host show %[1]s')", h.Name)
 }
 
 // restoreLabels clears the tombstones of labels whose hosts were brought back by a restore.
@@ -264,7 +282,9 @@ func (p *processor) checkCABytes(h fleet.Host) error {
 		}
 	}
 	if n > fleet.MaxTenantCABytes {
-		return fleet.NewError(fleet.ErrTooLarge, "tls", "the hosts of tenant %s would have %d bytes of CA certificates; the limit is %d: use fewer or smaller certificates", h.Tenant, n, fleet.MaxTenantCABytes)
+		return fleet.NewError(fleet.ErrTooLarge, "tls",
+			"the hosts of tenant %s would have %d bytes of CA certificates; the limit is %d: use fewer or smaller certificates",
+			h.Tenant, n, fleet.MaxTenantCABytes)
 	}
 	return nil
 }
@@ -293,7 +313,9 @@ func (p *processor) checkServices(h fleet.Host) (fleet.Host, error) {
 		}
 	}
 	if n := len(queries); n > fleet.MaxConsulServices {
-		return h, fleet.NewError(fleet.ErrTooLarge, "origin", "hosts would use %d different Consul services; the limit is %d: use server addresses, or a service that is already in use", n, fleet.MaxConsulServices)
+		return h, fleet.NewError(fleet.ErrTooLarge, "origin",
+			"hosts would use %d different Consul services; the limit is %d: use server addresses, or a service that "+
+				"is already in use", n, fleet.MaxConsulServices)
 	}
 	return servers, nil
 }
@@ -338,7 +360,8 @@ func isValidResolution(h fleet.Host, next fleet.HostOrigins, allowed func(fleet.
 		return false
 	}
 	for _, r := range next.Services {
-		configured := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) && fleet.Origin{URL: r.URL}.IsConsul()
+		configured := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) &&
+			fleet.Origin{URL: r.URL}.IsConsul()
 		if !configured || len(r.Instances) > fleet.MaxInstances || len(r.Rejected) > maxRejectedInstances {
 			return false
 		}

@@ -25,7 +25,8 @@ func (p *processor) applyIdempotent(b command.Body) (any, error) {
 	}
 	if before, ok := p.tx.Idempotency(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
 		if before.RequestDigest != o.Request {
-			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "idempotency key %q was used for a different request: repeat the original request, or use a new key", o.Key)
+			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key",
+				"idempotency key %q was used for a different request: repeat the original request, or use a new key", o.Key)
 		}
 		return command.Replay{Response: before.Response}, nil
 	}
@@ -38,7 +39,8 @@ func (p *processor) applyIdempotent(b command.Body) (any, error) {
 
 func checkIdempotencyKey(o *command.IdempotencyKey) error {
 	if len(o.Key) == 0 || len(o.Key) > fleet.MaxIdempotencyKeyLength || o.Caller == "" {
-		return fleet.Invalid("Idempotency-Key", "idempotency key has %d bytes; it must have 1 to %d", len(o.Key), fleet.MaxIdempotencyKeyLength)
+		return fleet.Invalid("Idempotency-Key", "idempotency key has %d bytes; it must have 1 to %d", len(o.Key),
+			fleet.MaxIdempotencyKeyLength)
 	}
 	return nil
 }
@@ -50,8 +52,9 @@ func (p *processor) storeIdempotencyKey(o *command.IdempotencyKey, obj any) erro
 	}
 	sum := sha256.Sum256(response)
 	row := fleet.IdempotencyRecord{
-		Caller: o.Caller, Key: o.Key, RequestDigest: o.Request, Response: response, ResponseDigest: hex.EncodeToString(sum[:]),
-		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(response)),
+		Caller: o.Caller, Key: o.Key, RequestDigest: o.Request, Response: response,
+		ResponseDigest: hex.EncodeToString(sum[:]),
+		Expires:        o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(response)),
 	}
 	if newest, ok := p.tx.NewestIdempotency(o.Caller); ok {
 		row.Seq, row.Bytes = newest.Seq+1, newest.Bytes+row.Bytes

@@ -16,7 +16,9 @@ import (
 func (w *fixture) applyWithKey(t testing.TB, caller, key, request string, b command.Body) fsm.Result {
 	t.Helper()
 	h := header(w.now)
-	h.Idempotency = &command.IdempotencyKey{Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.IdempotencyKeyTTL)}
+	h.Idempotency = &command.IdempotencyKey{
+		Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.IdempotencyKeyTTL),
+	}
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +118,10 @@ func TestIdempotency_SnapshotAndExpiry(t *testing.T) {
 func (w *fixture) seedKeys(caller string, n, bytes uint64) {
 	tx := w.state.Write()
 	for i := range n {
-		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestDigest: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
+		tx.PutIdempotency(fleet.IdempotencyRecord{
+			Caller: caller, Key: fmt.Sprint(i), RequestDigest: "r", Response: make([]byte, bytes),
+			Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes,
+		})
 	}
 	tx.Commit()
 }
@@ -144,7 +149,8 @@ func TestIdempotency_EvictsOldest(t *testing.T) {
 			oldest, _ := v.OldestIdempotency("a")
 			newest, _ := v.NewestIdempotency("a")
 			keys, bytes := newest.Seq-oldest.Seq+1, newest.Bytes-oldest.Bytes+uint64(len(oldest.Response))
-			if keys > fleet.MaxKeysPerCaller || bytes > fleet.MaxKeyBytesPerCaller || oldest.Seq < 2 || oldest.Seq > more || newest.Key != "new39" {
+			if keys > fleet.MaxKeysPerCaller || bytes > fleet.MaxKeyBytesPerCaller || oldest.Seq < 2 ||
+				oldest.Seq > more || newest.Key != "new39" {
 				t.Errorf("kept %d keys with %d bytes, from %d to %s", keys, bytes, oldest.Seq, newest.Key)
 			}
 			if _, ok := v.Idempotency("b", "k"); !ok {

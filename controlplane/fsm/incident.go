@@ -22,10 +22,14 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 		return nil, err
 	}
 	if !p.reserveIncidentSlot() {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "incident", "the limit of %d unresolved incidents is reached: resolve some first", fleet.MaxIncidents)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "incident",
+			"the limit of %d unresolved incidents is reached: resolve some first", fleet.MaxIncidents)
 	}
 	if b.Spec.HoldsRollouts {
-		f := fleet.Freeze{ID: b.ID, Group: b.Spec.Group, AllowEmergency: true, Reason: "incident: " + b.Spec.Title, Expires: p.header.Time.Add(fleet.MaxFreeze)}
+		f := fleet.Freeze{
+			ID: b.ID, Group: b.Spec.Group, AllowEmergency: true, Reason: "incident: " + b.Spec.Title,
+			Expires: p.header.Time.Add(fleet.MaxFreeze),
+		}
 		if _, err := p.createFreeze(f); err != nil {
 			return nil, err
 		}
@@ -82,7 +86,8 @@ func (p *processor) checkReferences(s fleet.IncidentSpec) error {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %.64s does not exist", s.Group)
 	}
 	if _, ok := p.tx.NodeRollout(s.Rollout); s.Rollout != "" && !ok {
-		return fleet.NewError(fleet.ErrNotFound, "rollout", "rollout %.64s does not exist: see 'fleetctl rollout history'", s.Rollout)
+		return fleet.NewError(fleet.ErrNotFound, "rollout",
+			"rollout %.64s does not exist: see 'fleetctl rollout history'", s.Rollout)
 	}
 	for _, n := range s.Nodes {
 		if _, ok := p.tx.Node(n); !ok {
@@ -120,12 +125,15 @@ func (p *processor) reserveIncidentSlot() bool {
 func (p *processor) incidentAdvance(b *command.IncidentAdvance) (any, error) {
 	before, ok := p.tx.Incident(b.ID)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "incident", "incident %.64s does not exist: see 'fleetctl incident list'", b.ID)
+		return nil, fleet.NewError(fleet.ErrNotFound, "incident",
+			"incident %.64s does not exist: see 'fleetctl incident list'", b.ID)
 	}
 	if err := p.checkReferences(fleet.IncidentSpec{Tenants: b.Tenants}); err != nil {
 		return nil, err
 	}
-	i, err := before.Advance(fleet.IncidentEvent{At: p.header.Time, Actor: p.actor(), State: b.To, Reason: p.header.Reason}, b.Tenants...)
+	i, err := before.Advance(fleet.IncidentEvent{
+		At: p.header.Time, Actor: p.actor(), State: b.To, Reason: p.header.Reason,
+	}, b.Tenants...)
 	if err != nil {
 		return nil, err
 	}

@@ -17,13 +17,15 @@ func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", i.Tenant)
 	}
 	if n := len(p.tx.IntegrationsOf(i.Tenant)); !ok && n >= fleet.MaxIntegrationsPerTenant {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "integrations", "tenant %s has %d integrations; the limit is %d", i.Tenant, n, fleet.MaxIntegrationsPerTenant)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "integrations", "tenant %s has %d integrations; the limit is %d",
+			i.Tenant, n, fleet.MaxIntegrationsPerTenant)
 	}
 	if err := i.Validate(); err != nil {
 		return nil, err
 	}
 	if n := len(i.Secret.Ciphertext); n == 0 || n > fleet.MaxIntegrationSecretBytes+64 {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "encrypted address, headers and keys have %d bytes; the limit is %d", n, fleet.MaxIntegrationSecretBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "url",
+			"encrypted address, headers and keys have %d bytes; the limit is %d", n, fleet.MaxIntegrationSecretBytes)
 	}
 	i.Replay, i.Meta = before.Replay, p.meta(before.Meta)
 	p.tx.PutIntegration(i)
@@ -35,7 +37,8 @@ func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 
 func (p *processor) integrationDelete(b *command.IntegrationDelete) (any, error) {
 	before, ok := p.tx.Integration(b.Tenant, b.ID)
-	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "integration "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta,
+		"integration "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	p.tx.DeleteIntegration(b.Tenant, b.ID)
@@ -54,8 +57,11 @@ func (p *processor) integrationReplay(b *command.IntegrationReplay) (any, error)
 	if !b.Replay.Until.After(b.Replay.Since) {
 		return nil, fleet.Invalid("until", "the replay must end after it begins")
 	}
-	if progress, _ := p.tx.IntegrationProgress(b.Tenant, b.ID); i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID || !progress.Replay.Done) {
-		return nil, fleet.NewError(fleet.ErrConflict, "replay", "the replay from %s is still running: see 'fleetctl integration show %s'", i.Replay.Since.Format("2006-01-02T15:04:05Z07:00"), i.ID)
+	if progress, _ := p.tx.IntegrationProgress(b.Tenant, b.ID); i.Replay != nil && (progress.Replay == nil ||
+		progress.Replay.ID != i.Replay.ID || !progress.Replay.Done) {
+		return nil, fleet.NewError(fleet.ErrConflict, "replay",
+			"the replay from %s is still running: see 'fleetctl integration show %s'",
+			i.Replay.Since.Format("2006-01-02T15:04:05Z07:00"), i.ID)
 	}
 	before := i.Integration
 	i.Replay = &b.Replay

@@ -20,7 +20,8 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 		return nil, err
 	}
 	if n := len(b.Put) + len(b.Remove); n == 0 || n > fleet.MaxListChange {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "entries", "change has %d entries; it must have 1 to %d: import a feed for more", n, fleet.MaxListChange)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "entries",
+			"change has %d entries; it must have 1 to %d: import a feed for more", n, fleet.MaxListChange)
 	}
 	current := map[string]fleet.ListEntry{}
 	for _, e := range p.tx.ListEntriesOf(b.Tenant) {
@@ -34,7 +35,9 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 	for _, target := range b.Remove {
 		e, ok := current[target]
 		if !ok {
-			return nil, fleet.NewError(fleet.ErrNotFound, "target", "%s has no entry in the lists of tenant %s: run 'fleetctl iplist check' to find the entry or feed that covers an address", target, b.Tenant)
+			return nil, fleet.NewError(fleet.ErrNotFound, "target",
+				"%s has no entry in the lists of tenant %s: run 'fleetctl iplist check' to find the entry or feed "+
+					"that covers an address", target, b.Tenant)
 		}
 		delete(current, target)
 		out.Removed = append(out.Removed, e)
@@ -47,7 +50,8 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 			before = append(before, old)
 		}
 		entry := fleet.ListEntry{
-			Tenant: b.Tenant, Target: e.Target, List: e.List, ExpiresAt: e.ExpiresAt, Reason: e.Reason, CreatedBy: p.header.Name, Trigger: b.Trigger, Meta: p.meta(old.Meta),
+			Tenant: b.Tenant, Target: e.Target, List: e.List, ExpiresAt: e.ExpiresAt, Reason: e.Reason,
+			CreatedBy: p.header.Name, Trigger: b.Trigger, Meta: p.meta(old.Meta),
 		}
 		if err := entry.Validate(); err != nil {
 			return nil, err
@@ -57,7 +61,9 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 		p.tx.PutListEntry(entry)
 	}
 	if len(current) > fleet.MaxListEntries {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "entries", "tenant %s would have %d entries on its IP lists; the limit is %d: remove some, or import them as a feed", b.Tenant, len(current), fleet.MaxListEntries)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "entries",
+			"tenant %s would have %d entries on its IP lists; the limit is %d: remove some, or import them as a feed",
+			b.Tenant, len(current), fleet.MaxListEntries)
 	}
 	return out, p.audit(b, "iplists/"+string(b.Tenant), b.Tenant, entriesOf(before), entriesOf(out.Put))
 }
@@ -103,11 +109,14 @@ func (p *processor) feedStage(b *command.FeedStage) error {
 		}
 	}
 	if staged > fleet.MaxStagedBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d bytes of unfinished imports of feed %s; the limit is %d: import a feed "+
-			"under another name to discard them, then retry", b.Tenant, staged, b.Feed, fleet.MaxStagedBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "feeds",
+			"tenant %s would have %d bytes of unfinished imports of feed %s; the limit is %d: import a feed "+
+				"under another name to discard them, then retry", b.Tenant, staged, b.Feed, fleet.MaxStagedBytes)
 	}
 	if total > fleet.MaxFeedBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds of all tenants, including unfinished imports, would have %d bytes; the limit is %d: delete unused feeds", total, fleet.MaxFeedBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "feeds",
+			"the feeds of all tenants, including unfinished imports, would have %d bytes; the limit is %d: delete unused feeds",
+			total, fleet.MaxFeedBytes)
 	}
 	return nil
 }
@@ -130,7 +139,8 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 	for _, d := range f.Chunks {
 		c, staged := p.tx.FeedChunk(b.Tenant, b.Name, d)
 		if !staged {
-			return nil, fleet.NewError(fleet.ErrConflict, "chunks", "chunk %s of feed %s is missing because of a concurrent import: import again", d.Short(), b.Name)
+			return nil, fleet.NewError(fleet.ErrConflict, "chunks",
+				"chunk %s of feed %s is missing because of a concurrent import: import again", d.Short(), b.Name)
 		}
 		f.Bytes += len(c.Data)
 	}
@@ -141,7 +151,9 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 		}
 	}
 	if feeds > fleet.MaxFeeds || prefixes > fleet.MaxFeedPrefixes || f.Prefixes < 0 {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d feeds with %d prefixes; the limits are %d and %d: delete feeds, or merge adjacent ranges", b.Tenant, feeds, prefixes, fleet.MaxFeeds, fleet.MaxFeedPrefixes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "feeds",
+			"tenant %s would have %d feeds with %d prefixes; the limits are %d and %d: delete feeds, or merge adjacent ranges",
+			b.Tenant, feeds, prefixes, fleet.MaxFeeds, fleet.MaxFeedPrefixes)
 	}
 	for _, c := range p.tx.FeedChunksOf(b.Tenant) {
 		if c.Feed == f.Name && !slices.Contains(f.Chunks, c.Digest) {
@@ -185,10 +197,12 @@ func (p *processor) triggerPut(b *command.TriggerPut) (any, error) {
 	if !ok {
 		before = fleet.Trigger{}
 		if _, taken := p.tx.Trigger(b.ID); taken {
-			return nil, fleet.NewError(fleet.ErrConflict, "id", "trigger ID %s is in use: omit it to have one generated", b.ID)
+			return nil, fleet.NewError(fleet.ErrConflict, "id",
+				"trigger ID %s is in use: omit it to have one generated", b.ID)
 		}
 		if n := len(p.tx.TriggersOf(b.Tenant)); n >= fleet.MaxTriggers {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "triggers", "tenant %s has %d triggers; the limit is %d", b.Tenant, n, fleet.MaxTriggers)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "triggers", "tenant %s has %d triggers; the limit is %d",
+				b.Tenant, n, fleet.MaxTriggers)
 		}
 	}
 	t := fleet.Trigger{ID: b.ID, Tenant: b.Tenant, Spec: b.Spec, Meta: p.meta(before.Meta)}
@@ -202,7 +216,8 @@ func (p *processor) triggerPut(b *command.TriggerPut) (any, error) {
 func (p *processor) triggerDelete(b *command.TriggerDelete) error {
 	before, ok := p.tx.Trigger(b.ID)
 	ok = ok && before.Tenant == b.Tenant
-	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "trigger "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta,
+		"trigger "+string(b.ID)); err != nil {
 		return err
 	}
 	p.tx.DeleteTrigger(b.ID)

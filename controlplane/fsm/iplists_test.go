@@ -26,7 +26,9 @@ func feedOf(addresses ...string) (chunks [][]byte, digests []fleet.Digest) {
 }
 
 func triggerSpec() fleet.TriggerSpec {
-	return fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600}
+	return fleet.TriggerSpec{
+		Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600,
+	}
 }
 
 func (d generator) lists() command.Body {
@@ -45,7 +47,10 @@ func (d generator) lists() command.Body {
 	case 3:
 		return command.FeedStage{Tenant: d.tenant(), Feed: name, Chunks: chunks}
 	case 4:
-		return command.FeedPut{Put: d.put(), Tenant: d.tenant(), Name: name, List: fleet.ListDeny, Prefixes: 1, Chunks: pick(d, digests, digests, nil)}
+		return command.FeedPut{
+			Put: d.put(), Tenant: d.tenant(), Name: name, List: fleet.ListDeny, Prefixes: 1,
+			Chunks: pick(d, digests, digests, nil),
+		}
 	case 5:
 		return command.FeedDelete{Tenant: d.tenant(), Name: name}
 	case 6:
@@ -77,14 +82,34 @@ func TestListsChange_Atomic(t *testing.T) {
 	given := []command.Body{deny("192.0.2.1")}
 	many := make([]string, fleet.MaxListChange+1)
 	runCases(t, []testCase{
-		{name: "move target to another list", given: given, when: command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListGray}}}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.1=gray ")},
-		{name: "add and remove", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1"}, Put: deny("asn:64500", "192.0.2.2").Put}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.2=deny asn:64500=deny ")},
-		{name: "invalid entry rejects all", given: given, when: deny("192.0.2.2", "192.0.2.0/8"), wantErr: fleet.ErrInvalid, then: wantEntries("192.0.2.1=deny ")},
-		{name: "missing entry rejects all", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1", "192.0.2.3"}}, wantErr: fleet.ErrNotFound, then: wantEntries("192.0.2.1=deny ")},
+		{
+			name: "move target to another list", given: given,
+			when: command.ListsChange{
+				Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListGray}},
+			}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.1=gray "),
+		},
+		{
+			name:  "add and remove",
+			given: given, when: command.ListsChange{
+				Tenant: "acme", Remove: []string{"192.0.2.1"}, Put: deny("asn:64500", "192.0.2.2").Put,
+			}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.2=deny asn:64500=deny "),
+		},
+		{
+			name: "invalid entry rejects all", given: given, when: deny("192.0.2.2", "192.0.2.0/8"),
+			wantErr: fleet.ErrInvalid, then: wantEntries("192.0.2.1=deny "),
+		},
+		{
+			name: "missing entry rejects all", given: given,
+			when:    command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1", "192.0.2.3"}},
+			wantErr: fleet.ErrNotFound, then: wantEntries("192.0.2.1=deny "),
+		},
 		{name: "all addresses", when: deny("0.0.0.0/0"), wantErr: fleet.ErrInvalid},
 		{name: "too many entries", when: deny(many...), wantErr: fleet.ErrTooLarge},
 		{name: "nothing", when: deny(), wantErr: fleet.ErrTooLarge},
-		{name: "unknown tenant", when: command.ListsChange{Tenant: "gamma", Put: deny("192.0.2.1").Put}, wantErr: fleet.ErrNotFound},
+		{
+			name: "unknown tenant", when: command.ListsChange{Tenant: "gamma", Put: deny("192.0.2.1").Put},
+			wantErr: fleet.ErrNotFound,
+		},
 	})
 }
 
@@ -94,7 +119,9 @@ func TestListsChange_DeletesExpired(t *testing.T) {
 	for i := 0; i < fleet.MaxListEntries; i += fleet.MaxListChange {
 		b := command.ListsChange{Tenant: "acme"}
 		for j := range fleet.MaxListChange {
-			b.Put = append(b.Put, command.ListPut{Target: fmt.Sprintf("10.0.%d.%d", (i+j)/250, (i+j)%250), List: fleet.ListGray, ExpiresAt: end})
+			b.Put = append(b.Put, command.ListPut{
+				Target: fmt.Sprintf("10.0.%d.%d", (i+j)/250, (i+j)%250), List: fleet.ListGray, ExpiresAt: end,
+			})
 		}
 		w.mustApply(t, b)
 	}
@@ -113,11 +140,14 @@ func TestFeed_Chunks(t *testing.T) {
 	w := populated(t)
 	old, oldDigests := feedOf("192.0.2.1")
 	next, digests := feedOf("192.0.2.2")
-	put := command.FeedPut{Put: command.Put{Create: true}, Tenant: "acme", Name: "f", List: fleet.ListDeny, Prefixes: 1, Chunks: oldDigests}
+	put := command.FeedPut{
+		Put: command.Put{Create: true}, Tenant: "acme", Name: "f", List: fleet.ListDeny, Prefixes: 1, Chunks: oldDigests,
+	}
 	if r := w.apply(t, put); !errors.Is(r.Err, fleet.ErrConflict) {
 		t.Error("feed without staged chunks: want ErrConflict, got", r.Err)
 	}
-	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: old}, put, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next})
+	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: old}, put,
+		command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next})
 	put.Put, put.Chunks = command.Put{}, digests
 	w.mustApply(t, put)
 	if chunks := w.state.Read().FeedChunksOf("acme"); len(chunks) != 1 || chunks[0].Digest != digests[0] {
@@ -127,7 +157,8 @@ func TestFeed_Chunks(t *testing.T) {
 	if r := w.apply(t, put); !errors.Is(r.Err, fleet.ErrTooLarge) {
 		t.Error("oversized feed: want ErrTooLarge, got", r.Err)
 	}
-	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "given-up", Chunks: old}, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next}, command.FeedDelete{Tenant: "acme", Name: "f"})
+	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "given-up", Chunks: old},
+		command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next}, command.FeedDelete{Tenant: "acme", Name: "f"})
 	if v := w.state.Read(); len(v.FeedsOf("acme"))+len(v.FeedChunksOf("acme")) != 0 {
 		t.Errorf("chunks were not deleted: %v", v.FeedChunksOf("acme"))
 	}
@@ -140,7 +171,10 @@ func TestTriggers(t *testing.T) {
 	idle.Spec.List, idle.Spec.TTLSeconds = "", 0
 	runCases(t, []testCase{
 		{name: "create", when: put, object: "trigger/t", tenant: "acme"},
-		{name: "delete another tenant's trigger", given: []command.Body{put}, when: command.TriggerDelete{ID: "t", Tenant: "beta"}, wantErr: fleet.ErrNotFound, errOmits: "acme"},
+		{
+			name: "delete another tenant's trigger", given: []command.Body{put},
+			when: command.TriggerDelete{ID: "t", Tenant: "beta"}, wantErr: fleet.ErrNotFound, errOmits: "acme",
+		},
 		{name: "allow list", when: allow, wantErr: fleet.ErrInvalid},
 		{name: "no action", when: idle, wantErr: fleet.ErrInvalid},
 	})
@@ -155,10 +189,23 @@ func TestFeedStage_Limits(t *testing.T) {
 		stages   [][]byte
 		full     bool
 	}{
-		"restaged chunk counts once": {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, small, false},
-		"tenant limit":               {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, other, true},
+		"restaged chunk counts once": {
+			[]fleet.FeedChunk{
+				{Tenant: "acme", Digest: digests[0], Data: small[0]},
+				{Tenant: "acme", Digest: "x", Data: large[len(small[0]):]},
+			}, small, false,
+		},
+		"tenant limit": {
+			[]fleet.FeedChunk{
+				{Tenant: "acme", Digest: digests[0], Data: small[0]},
+				{Tenant: "acme", Digest: "x", Data: large[len(small[0]):]},
+			}, other, true,
+		},
 		"global limit": {[]fleet.FeedChunk{
-			{Tenant: "t1", Digest: "x", Data: large}, {Tenant: "t2", Digest: "x", Data: large}, {Tenant: "t3", Digest: "x", Data: large}, {Tenant: "t4", Digest: "x", Data: large},
+			{Tenant: "t1", Digest: "x", Data: large},
+			{Tenant: "t2", Digest: "x", Data: large},
+			{Tenant: "t3", Digest: "x", Data: large},
+			{Tenant: "t4", Digest: "x", Data: large},
 		}, small, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -169,7 +216,9 @@ func TestFeedStage_Limits(t *testing.T) {
 				tx.PutFeedChunk(c)
 			}
 			tx.Commit()
-			if r := w.apply(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: tt.stages}); (r.Err != nil) != tt.full || tt.full && !errors.Is(r.Err, fleet.ErrTooLarge) {
+			if r := w.apply(t,
+				command.FeedStage{Tenant: "acme", Feed: "f", Chunks: tt.stages}); (r.Err != nil) != tt.full ||
+				tt.full && !errors.Is(r.Err, fleet.ErrTooLarge) {
 				t.Errorf("want rejection = %v, got %v", tt.full, r.Err)
 			}
 		})

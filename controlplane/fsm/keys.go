@@ -14,7 +14,8 @@ func (p *processor) kekRotate(b *command.KEKRotate) error {
 	case !ok:
 		return fleet.NewError(fleet.ErrConflict, "cluster", "the cluster is not initialized")
 	case b.From != c.KEK():
-		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
+		return fleet.NewError(fleet.ErrConflict, "kek",
+			"the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
 	case b.To == "" || b.To == b.From || len(b.To) > 64:
 		return fleet.Invalid("kek", "the new key-encryption key needs a distinct name")
 	case !slices.Equal(slices.Sorted(maps.Keys(b.Secrets)), slices.Sorted(maps.Keys(c.Secrets))):
@@ -22,7 +23,8 @@ func (p *processor) kekRotate(b *command.KEKRotate) error {
 	}
 	for _, m := range p.tx.Members() {
 		if !slices.Contains(b.Members, m.ID) {
-			return fleet.NewError(fleet.ErrConflict, "members", "member %s joined during the rotation and was not checked for key %s: rotate again", m.ID, b.To)
+			return fleet.NewError(fleet.ErrConflict, "members",
+				"member %s joined during the rotation and was not checked for key %s: rotate again", m.ID, b.To)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.Secrets)) {
@@ -41,7 +43,8 @@ func (p *processor) kekRotate(b *command.KEKRotate) error {
 func (p *processor) secretsReencrypt(b *command.SecretsReencrypt) error {
 	c, _ := p.tx.Cluster()
 	if b.KEK == "" || b.KEK != c.KEK() {
-		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
+		return fleet.NewError(fleet.ErrConflict, "kek",
+			"the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
 	}
 	type auditedReencryption struct {
 		KEK          string `json:"kek"`
@@ -81,7 +84,8 @@ func (p *processor) secretsReencrypt(b *command.SecretsReencrypt) error {
 		}
 	}
 	for _, r := range b.Integrations {
-		if current, ok := p.tx.Integration(r.Tenant, r.ID); ok && current.Generation == r.Generation && r.Secret.Key == b.KEK {
+		if current, ok := p.tx.Integration(r.Tenant, r.ID); ok && current.Generation == r.Generation &&
+			r.Secret.Key == b.KEK {
 			current.Secret = r.Secret
 			p.tx.PutIntegration(current)
 			counts.Integrations++
@@ -97,7 +101,9 @@ func (p *processor) groupRekey(b *command.GroupRekey) (any, error) {
 	}
 	before := p.tx.Epoch(b.Group)
 	if b.From != before.Number {
-		return nil, fleet.NewError(fleet.ErrChanged, "epoch", "the keys of group %s are in epoch %d, not %d: check 'fleetctl group show %[1]s' and retry if needed", b.Group, before.Number, b.From)
+		return nil, fleet.NewError(fleet.ErrChanged, "epoch",
+			"the keys of group %s are in epoch %d, not %d: check 'fleetctl group show %[1]s' and retry if needed",
+			b.Group, before.Number, b.From)
 	}
 	switch b.Cause {
 	case fleet.EpochDaily, fleet.EpochRekey:

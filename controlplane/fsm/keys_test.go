@@ -38,15 +38,40 @@ func TestKEKRotate(t *testing.T) {
 	}
 	runCases(t, []testCase{
 		{name: "rotate", when: rotateKEK("kek", "kek-1", "m1"), object: "cluster/c1", then: wantKEK("kek-1")},
-		{name: "rotate again", given: []command.Body{rotateKEK("kek", "kek-1", "m1")}, when: rotateKEK("kek-1", "kek-2", "m1"), object: "cluster/c1", then: wantKEK("kek-2")},
-		{name: "stale source key", given: []command.Body{rotateKEK("kek", "kek-1", "m1")}, when: rotateKEK("kek", "kek-2", "m1"), wantErr: fleet.ErrConflict, errContains: "active key is kek-1", then: wantKEK("kek-1")},
+		{
+			name: "rotate again", given: []command.Body{rotateKEK("kek", "kek-1", "m1")},
+			when: rotateKEK("kek-1", "kek-2", "m1"), object: "cluster/c1", then: wantKEK("kek-2"),
+		},
+		{
+			name: "stale source key", given: []command.Body{rotateKEK("kek", "kek-1", "m1")},
+			when: rotateKEK("kek", "kek-2", "m1"), wantErr: fleet.ErrConflict, errContains: "active key is kek-1",
+			then: wantKEK("kek-1"),
+		},
 		{name: "same key", when: rotateKEK("kek", "kek", "m1"), wantErr: fleet.ErrInvalid, errContains: "distinct name"},
 		{name: "empty key name", when: rotateKEK("kek", "", "m1"), wantErr: fleet.ErrInvalid, errContains: "distinct name"},
-		{name: "unchecked member", given: []command.Body{m2}, when: rotateKEK("kek", "kek-1", "m1"), wantErr: fleet.ErrConflict, errContains: "member m2 joined", then: wantKEK("kek")},
+		{
+			name: "unchecked member", given: []command.Body{m2}, when: rotateKEK("kek", "kek-1", "m1"),
+			wantErr: fleet.ErrConflict, errContains: "member m2 joined", then: wantKEK("kek"),
+		},
 		{name: "checked member was removed", when: rotateKEK("kek", "kek-1", "m1", "m2"), object: "cluster/c1"},
-		{name: "missing secret", when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) { delete(b.Secrets, fleet.SecretNodeCA) }), wantErr: fleet.ErrInvalid, errContains: "exactly the cluster's secrets"},
-		{name: "extra secret", when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) { b.Secrets["x"] = encryptedWith("kek-1") }), wantErr: fleet.ErrInvalid, errContains: "exactly the cluster's secrets"},
-		{name: "secret under wrong key", when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) { b.Secrets[fleet.SecretNodeCA] = encryptedWith("kek") }), wantErr: fleet.ErrInvalid, errContains: `encrypted with "kek", not with "kek-1"`},
+		{
+			name: "missing secret",
+			when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) {
+				delete(b.Secrets, fleet.SecretNodeCA)
+			}), wantErr: fleet.ErrInvalid, errContains: "exactly the cluster's secrets",
+		},
+		{
+			name: "extra secret",
+			when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) {
+				b.Secrets["x"] = encryptedWith("kek-1")
+			}), wantErr: fleet.ErrInvalid, errContains: "exactly the cluster's secrets",
+		},
+		{
+			name: "secret under wrong key",
+			when: with(rotateKEK("kek", "kek-1", "m1"), func(b *command.KEKRotate) {
+				b.Secrets[fleet.SecretNodeCA] = encryptedWith("kek")
+			}), wantErr: fleet.ErrInvalid, errContains: `encrypted with "kek", not with "kek-1"`,
+		},
 	})
 }
 
@@ -58,7 +83,9 @@ func TestSecretsReencrypt(t *testing.T) {
 		KEK:          "kek-1",
 		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1, Key: encryptedWith("kek-1")}},
 		Orders:       []command.OrderReencrypt{{ID: "oa2", Key: encryptedWith("kek-1")}},
-		Entries:      []command.EntryReencrypt{{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("old")), Value: []byte("new")}},
+		Entries: []command.EntryReencrypt{
+			{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("old")), Value: []byte("new")},
+		},
 	}
 	wantKeys := func(certificate, order, entry string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -71,20 +98,36 @@ func TestSecretsReencrypt(t *testing.T) {
 			}
 		}
 	}
-	stale := with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create = false; b.Order.Problem = "CA unavailable" })
+	stale := with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) {
+		b.Create = false
+		b.Order.Problem = "CA unavailable"
+	})
 	runCases(t, []testCase{
-		{name: "certificate, order and entry", given: given, when: all, object: "cluster/c1", then: wantKeys("kek-1", "kek-1", "new")},
+		{
+			name: "certificate, order and entry", given: given, when: all, object: "cluster/c1",
+			then: wantKeys("kek-1", "kek-1", "new"),
+		},
 		{name: "changed certificate is skipped", given: given, when: with(all, func(b *command.SecretsReencrypt) {
-			b.Certificates = []command.CertificateReencrypt{{Host: "a.example.com", Generation: 7, Key: encryptedWith("kek-1")}}
+			b.Certificates = []command.CertificateReencrypt{
+				{Host: "a.example.com", Generation: 7, Key: encryptedWith("kek-1")},
+			}
 		}), then: wantKeys("kek", "kek-1", "new")},
 		{name: "changed entry is skipped", given: given, when: with(all, func(b *command.SecretsReencrypt) {
-			b.Entries = []command.EntryReencrypt{{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("older")), Value: []byte("new")}}
+			b.Entries = []command.EntryReencrypt{
+				{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("older")), Value: []byte("new")},
+			}
 		}), then: wantKeys("kek-1", "kek-1", "old")},
-		{name: "inactive KEK", given: given, when: with(all, func(b *command.SecretsReencrypt) { b.KEK = "kek" }), wantErr: fleet.ErrConflict, errContains: "active key is kek-1", then: wantKeys("kek", "kek", "old")},
+		{
+			name: "inactive KEK", given: given, when: with(all, func(b *command.SecretsReencrypt) { b.KEK = "kek" }),
+			wantErr: fleet.ErrConflict, errContains: "active key is kek-1", then: wantKeys("kek", "kek", "old"),
+		},
 		{name: "secret under wrong key is skipped", given: given, when: with(all, func(b *command.SecretsReencrypt) {
 			b.Orders = []command.OrderReencrypt{{ID: "oa2", Key: encryptedWith("kek")}}
 		}), then: wantKeys("kek-1", "kek", "new")},
-		{name: "stale order update keeps re-encrypted key", given: append(append([]command.Body{}, given...), all), when: stale, object: "order/oa2", tenant: "acme", then: wantKeys("kek-1", "kek-1", "new")},
+		{
+			name: "stale order update keeps re-encrypted key", given: append(append([]command.Body{}, given...), all),
+			when: stale, object: "order/oa2", tenant: "acme", then: wantKeys("kek-1", "kek-1", "new"),
+		},
 	})
 }
 
@@ -108,16 +151,52 @@ func TestGroupRekey(t *testing.T) {
 	rekey := with(next(1, fleet.EpochRekey, ""), func(b *command.GroupRekey) { b.Certificates = true })
 	revoked := []command.Body{command.NodeRevoke{ID: "n1"}}
 	runCases(t, []testCase{
-		{name: "daily rotation", when: next(1, fleet.EpochDaily, ""), object: "group/default/keys", then: wantEpoch(2, fleet.EpochDaily, "", false)},
-		{name: "second rotation", given: []command.Body{next(1, fleet.EpochDaily, "")}, when: next(2, fleet.EpochDaily, ""), object: "group/default/keys", then: wantEpoch(3, fleet.EpochDaily, "", false)},
-		{name: "node revoked", given: revoked, when: next(1, fleet.EpochEvicted, "n1"), object: "group/default/keys", then: wantEpoch(2, fleet.EpochEvicted, "n1", false)},
-		{name: "node not revoked", when: next(1, fleet.EpochEvicted, "n1"), wantErr: fleet.ErrInvalid, errContains: `node "n1" is not revoked`},
-		{name: "manual rotation", when: next(1, fleet.EpochRekey, ""), object: "group/default/keys", then: wantEpoch(2, fleet.EpochRekey, "", false)},
-		{name: "manual rotation with certificates", when: rekey, object: "group/default/keys", then: wantEpoch(2, fleet.EpochRekey, "", true)},
-		{name: "certificate rekey survives next epoch", given: []command.Body{rekey}, when: next(2, fleet.EpochDaily, ""), object: "group/default/keys", then: wantEpoch(3, fleet.EpochDaily, "", true)},
-		{name: "concurrent rotation", given: []command.Body{next(1, fleet.EpochDaily, "")}, when: next(1, fleet.EpochDaily, ""), wantErr: fleet.ErrChanged, errContains: "in epoch 2, not 1", then: wantEpoch(2, fleet.EpochDaily, "", false)},
-		{name: "skipped epoch", when: next(2, fleet.EpochDaily, ""), wantErr: fleet.ErrChanged, errContains: "in epoch 1, not 2", then: wantEpoch(1, fleet.EpochFirst, "", false)},
-		{name: "invalid cause", when: next(1, "whim", ""), wantErr: fleet.ErrInvalid, errContains: `"whim" is not a valid cause`},
-		{name: "unknown group", when: with(next(1, fleet.EpochDaily, ""), func(b *command.GroupRekey) { b.Group = "nowhere" }), wantErr: fleet.ErrNotFound, errContains: "node group nowhere"},
+		{
+			name: "daily rotation", when: next(1, fleet.EpochDaily, ""), object: "group/default/keys",
+			then: wantEpoch(2, fleet.EpochDaily, "", false),
+		},
+		{
+			name: "second rotation", given: []command.Body{next(1, fleet.EpochDaily, "")},
+			when: next(2, fleet.EpochDaily, ""), object: "group/default/keys",
+			then: wantEpoch(3, fleet.EpochDaily, "", false),
+		},
+		{
+			name: "node revoked", given: revoked, when: next(1, fleet.EpochEvicted, "n1"), object: "group/default/keys",
+			then: wantEpoch(2, fleet.EpochEvicted, "n1", false),
+		},
+		{
+			name: "node not revoked", when: next(1, fleet.EpochEvicted, "n1"), wantErr: fleet.ErrInvalid,
+			errContains: `node "n1" is not revoked`,
+		},
+		{
+			name: "manual rotation", when: next(1, fleet.EpochRekey, ""), object: "group/default/keys",
+			then: wantEpoch(2, fleet.EpochRekey, "", false),
+		},
+		{
+			name: "manual rotation with certificates", when: rekey, object: "group/default/keys",
+			then: wantEpoch(2, fleet.EpochRekey, "", true),
+		},
+		{
+			name: "certificate rekey survives next epoch", given: []command.Body{rekey},
+			when: next(2, fleet.EpochDaily, ""), object: "group/default/keys", then: wantEpoch(3, fleet.EpochDaily, "", true),
+		},
+		{
+			name: "concurrent rotation", given: []command.Body{next(1, fleet.EpochDaily, "")},
+			when: next(1, fleet.EpochDaily, ""), wantErr: fleet.ErrChanged, errContains: "in epoch 2, not 1",
+			then: wantEpoch(2, fleet.EpochDaily, "", false),
+		},
+		{
+			name: "skipped epoch", when: next(2, fleet.EpochDaily, ""), wantErr: fleet.ErrChanged,
+			errContains: "in epoch 1, not 2", then: wantEpoch(1, fleet.EpochFirst, "", false),
+		},
+		{
+			name: "invalid cause", when: next(1, "whim", ""), wantErr: fleet.ErrInvalid,
+			errContains: `"whim" is not a valid cause`,
+		},
+		{
+			name:    "unknown group",
+			when:    with(next(1, fleet.EpochDaily, ""), func(b *command.GroupRekey) { b.Group = "nowhere" }),
+			wantErr: fleet.ErrNotFound, errContains: "node group nowhere",
+		},
 	})
 }

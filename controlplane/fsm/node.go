@@ -9,7 +9,8 @@ import (
 
 func (p *processor) nodeEnroll(b *command.NodeEnroll) (any, error) {
 	if _, taken := p.tx.Node(b.ID); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "node", "node ID %s is in use: choose another, or revoke that node if it is permanently lost", b.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "node",
+			"node ID %s is in use: choose another, or revoke that node if it is permanently lost", b.ID)
 	}
 	t, err := p.consumeJoinToken(b.Token, fleet.JoinNode, string(b.ID))
 	if err != nil {
@@ -34,7 +35,8 @@ func (p *processor) checkNode(n fleet.Node) error {
 	for _, a := range n.Spec.Addresses {
 		for _, o := range p.tx.NodesAt(a) {
 			if o.ID != n.ID && o.Identity.RevokedAt.IsZero() {
-				return fleet.NewError(fleet.ErrConflict, "addresses", "address %s belongs to node %s: revoke that node first if it is permanently lost", a, o.ID)
+				return fleet.NewError(fleet.ErrConflict, "addresses",
+					"address %s belongs to node %s: revoke that node first if it is permanently lost", a, o.ID)
 			}
 		}
 	}
@@ -73,7 +75,8 @@ func (p *processor) nodePut(b *command.NodePut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", n.Spec.Group)
 	}
 	if from, _ := p.tx.Group(before.Spec.Group); n.Spec.Group != before.Spec.Group && from.ClientOwned() {
-		return nil, fleet.NewError(fleet.ErrConflict, "group", "node %s is a client's machine and cannot leave node group %s: revoke it instead", n.ID, from.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "group",
+			"node %s is a client's machine and cannot leave node group %s: revoke it instead", n.ID, from.Name)
 	}
 	p.tx.PutNode(n)
 	return n, p.audit(b, "node/"+string(n.ID), "", before, n)
@@ -114,7 +117,8 @@ func (p *processor) manifestsAdvance(b *command.ManifestsAdvance) error {
 			next = before.Next()
 		}
 		if a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "manifest", "manifest %s of group %s is at generation %d, so the next is %d, not %d",
+			return fleet.NewError(fleet.ErrStale, "manifest",
+				"manifest %s of group %s is at generation %d, so the next is %d, not %d",
 				a.Kind, a.Group, before.Version.Generation, next.Generation, a.Version.Generation)
 		}
 		h := fleet.GroupManifest{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}

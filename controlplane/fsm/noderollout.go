@@ -30,8 +30,10 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 	}
 	r.IgnoredFindings = ignored
 	queue := p.rolloutQueue(r)
-	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From, last.ProvenSwitches()) {
-		return nil, fleet.NewError(fleet.ErrConflict, "switches", "rollout %s advanced concurrently: see 'fleetctl rollout history'", last.ID)
+	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From,
+		last.ProvenSwitches()) {
+		return nil, fleet.NewError(fleet.ErrConflict, "switches",
+			"rollout %s advanced concurrently: see 'fleetctl rollout history'", last.ID)
 	}
 	if b.Supersede {
 		for i, o := range queue {
@@ -39,7 +41,8 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 				continue
 			}
 			c := fleet.RolloutChange{RolloutProgress: o.RolloutProgress}
-			c.State, c.Cause, c.Detail = fleet.NodeRolloutSuperseded, fleet.CauseOperator, "superseded by rollout "+string(r.ID)
+			c.State, c.Cause, c.Detail = fleet.NodeRolloutSuperseded, fleet.CauseOperator,
+				"superseded by rollout "+string(r.ID)
 			next, err := p.applyRolloutChange(o, c)
 			if err != nil {
 				return nil, err
@@ -91,15 +94,19 @@ func (p *processor) reserveRolloutSlot(all []fleet.NodeRollout) error {
 			return nil
 		}
 	}
-	return fleet.NewError(fleet.ErrTooLarge, "rollout", "the limit of %d queued or running rollouts of the group is reached: abort some first", len(all))
+	return fleet.NewError(fleet.ErrTooLarge, "rollout",
+		"the limit of %d queued or running rollouts of the group is reached: abort some first", len(all))
 }
 
 // transientStates are not audited because the preceding or following state carries the same information.
-var transientStates = []fleet.NodeRolloutState{fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutRollingBack}
+var transientStates = []fleet.NodeRolloutState{
+	fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutRollingBack,
+}
 
 func (p *processor) nodeRolloutAdvance(b *command.NodeRolloutAdvance) (any, error) {
 	before, ok := p.tx.NodeRollout(b.ID)
-	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "rollout "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta,
+		"rollout "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	r, err := p.applyRolloutChange(before, b.Change)
@@ -115,7 +122,8 @@ func (p *processor) nodeRolloutAdvance(b *command.NodeRolloutAdvance) (any, erro
 // applyRolloutChange applies c to a rollout and stores the result and the nodes' assignments.
 func (p *processor) applyRolloutChange(before fleet.NodeRollout, c fleet.RolloutChange) (fleet.NodeRollout, error) {
 	cluster, _ := p.tx.Cluster()
-	r, assignments, err := before.Apply(c, p.header.Time, fleet.Version{Incarnation: cluster.Incarnation, Generation: p.index})
+	r, assignments, err := before.Apply(c, p.header.Time,
+		fleet.Version{Incarnation: cluster.Incarnation, Generation: p.index})
 	if err != nil {
 		return r, err
 	}
@@ -152,7 +160,8 @@ func (p *processor) rolloutPolicyPut(b *command.RolloutPolicyPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", b.Group)
 	}
 	before := p.tx.Updates(b.Group)
-	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, true, before.Meta, "the rollout policy of node group "+string(b.Group)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, true, before.Meta,
+		"the rollout policy of node group "+string(b.Group)); err != nil {
 		return nil, err
 	}
 	if err := b.Policy.Validate(); err != nil {
@@ -196,7 +205,8 @@ func (p *processor) createFreeze(f fleet.Freeze) (fleet.Freeze, error) {
 		return f, fleet.NewError(fleet.ErrConflict, "freeze", "freeze %s already exists", f.ID)
 	}
 	if n := len(p.tx.Freezes()); n >= fleet.MaxFreezes {
-		return f, fleet.NewError(fleet.ErrTooLarge, "freeze", "the limit of %d freezes is reached: lift one that is no longer needed", n)
+		return f, fleet.NewError(fleet.ErrTooLarge, "freeze",
+			"the limit of %d freezes is reached: lift one that is no longer needed", n)
 	}
 	f.Meta = p.meta(fleet.Meta{})
 	p.tx.PutFreeze(f)

@@ -33,7 +33,8 @@ func (d generator) tenant() fleet.TenantID {
 }
 
 func (d generator) host() fleet.HostName {
-	return pick[fleet.HostName](d, "a.example.com", "a.example.com", "example.com", "www.beta.example", "x.edge.example.net", "bad")
+	return pick[fleet.HostName](d, "a.example.com", "a.example.com", "example.com", "www.beta.example",
+		"x.edge.example.net", "bad")
 }
 func (d generator) node() fleet.NodeID     { return fleet.NodeID(fmt.Sprint("n", d.IntN(5))) }
 func (d generator) member() fleet.MemberID { return pick[fleet.MemberID](d, "m1", "m2", "m3", "") }
@@ -50,11 +51,13 @@ func (d generator) form() fleet.Form {
 }
 
 func (d generator) addrs() []netip.Addr {
-	return pick(d, nil, []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})}, []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})})
+	return pick(d, nil, []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})},
+		[]netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})})
 }
 
 func (d generator) hostSpec() fleet.HostSpec {
-	return spec(pick(d, "https://203.0.113.1", "https://203.0.113.2", "https://203.0.113.3", "http://10.0.0.1", "https://198.51.100.1", "https://lb.edge.example.net", "rubbish", "https://app.example.net"))
+	return spec(pick(d, "https://203.0.113.1", "https://203.0.113.2", "https://203.0.113.3", "http://10.0.0.1",
+		"https://198.51.100.1", "https://lb.edge.example.net", "rubbish", "https://app.example.net"))
 }
 
 func (d generator) cert() fleet.ChallengeType {
@@ -98,7 +101,10 @@ func (d generator) rollouts() command.Body {
 	states := []fleet.TenantRolloutState{fleet.RolloutWaiting, fleet.RolloutCanary, fleet.RolloutStopped, fleet.RolloutLive}
 	switch d.IntN(10) {
 	case 4:
-		return command.KillSwitchPut{Kind: fleet.KillMode, Value: pick(d, "off", "monitoring", "bad"), Tenant: pick(d, "", d.tenant()), ExpiresAt: noon.Add(time.Hour)}
+		return command.KillSwitchPut{
+			Kind: fleet.KillMode, Value: pick(d, "off", "monitoring", "bad"), Tenant: pick(d, "", d.tenant()),
+			ExpiresAt: noon.Add(time.Hour),
+		}
 	case 5:
 		return command.KillSwitchDelete{ID: pick(d, "mode-off", "mode-monitoring")}
 	case 0:
@@ -106,11 +112,23 @@ func (d generator) rollouts() command.Body {
 	case 1:
 		return command.TenantQuarantine{Tenant: d.tenant(), Lift: d.IntN(2) == 0}
 	case 2, 6, 7:
-		return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts), Node: d.node(), Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)}, Root: fleet.DigestOf(nil)}}}
+		return command.CanaryManifestsAdvance{
+			Manifests: []command.CanaryManifestAdvance{
+				{
+					Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts), Node: d.node(),
+					Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)},
+					Root:    fleet.DigestOf(nil),
+				},
+			},
+		}
 	case 3:
-		return command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}
+		return command.HostObserve{
+			Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive},
+		}
 	}
-	return command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: d.tenant(), From: pick(d, states...), To: pick(d, states...), Node: "n1"}}}
+	return command.RolloutsAdvance{
+		Steps: []fleet.RolloutStep{{Tenant: d.tenant(), From: pick(d, states...), To: pick(d, states...), Node: "n1"}},
+	}
 }
 
 func (d generator) integrations() command.Body {
@@ -119,10 +137,18 @@ func (d generator) integrations() command.Body {
 	case 0:
 		return command.IntegrationDelete{Tenant: "acme", ID: id, IfRevision: d.put().IfRevision}
 	case 1:
-		return command.IntegrationReplay{Tenant: "acme", ID: id, Replay: fleet.IntegrationReplay{ID: pick(d, "r1", "r2"), Since: noon, Until: noon.Add(time.Duration(d.IntN(3)) * time.Hour)}}
+		return command.IntegrationReplay{
+			Tenant: "acme",
+			ID:     id, Replay: fleet.IntegrationReplay{
+				ID: pick(d, "r1", "r2"), Since: noon, Until: noon.Add(time.Duration(d.IntN(3)) * time.Hour),
+			},
+		}
 	case 2, 3:
 		return command.IntegrationsProgress{Integrations: []fleet.IntegrationAdvance{{
-			Tenant: "acme", ID: id, Sent: 1, Cursors: []fleet.IntegrationCursor{{Node: d.node(), Boot: "b", Seq: d.Uint64N(9), Time: noon.Add(-time.Duration(d.IntN(80)) * time.Hour)}},
+			Tenant: "acme", ID: id,
+			Sent: 1, Cursors: []fleet.IntegrationCursor{
+				{Node: d.node(), Boot: "b", Seq: d.Uint64N(9), Time: noon.Add(-time.Duration(d.IntN(80)) * time.Hour)},
+			},
 			Replay: &fleet.ReplayProgress{ID: pick(d, "r1", "r2"), Done: d.IntN(2) == 0},
 		}}}
 	}
@@ -135,9 +161,14 @@ func (d generator) desiredState() command.Body {
 	}
 	switch d.IntN(15) {
 	case 11, 12:
-		return command.OriginCertPut{Certificate: originCert("a.example.com", d.tenant(), d.hostSpec().Origins[0].URL, pick[uint64](d, 1, 1, 1, 2))}
+		return command.OriginCertPut{
+			Certificate: originCert("a.example.com", d.tenant(), d.hostSpec().Origins[0].URL, pick[uint64](d, 1, 1, 1, 2)),
+		}
 	case 13, 14:
-		return command.OriginCertDelete{Host: "a.example.com", Tenant: d.tenant(), Origin: pick(d, "https://203.0.113.10", "https://203.0.113.1", "https://203.0.113.2", "https://203.0.113.3")}
+		return command.OriginCertDelete{
+			Host: "a.example.com", Tenant: d.tenant(),
+			Origin: pick(d, "https://203.0.113.10", "https://203.0.113.1", "https://203.0.113.2", "https://203.0.113.3"),
+		}
 	case 0:
 		return clusterInit()
 	case 1:
@@ -148,7 +179,9 @@ func (d generator) desiredState() command.Body {
 		return command.TenantDelete{ID: d.tenant(), IfRevision: d.put().IfRevision}
 	case 4:
 		role := pick(d, fleet.RoleOperator, fleet.RoleTenant)
-		return command.TokenIssue{Token: fleet.TokenRecord{Token: fleet.Token{ID: d.token(), Role: role, Tenant: d.tenant()}, Hash: secretHash}}
+		return command.TokenIssue{
+			Token: fleet.TokenRecord{Token: fleet.Token{ID: d.token(), Role: role, Tenant: d.tenant()}, Hash: secretHash},
+		}
 	case 5:
 		return command.TokenDelete{ID: d.token(), Tenant: d.tenant()}
 	case 6, 7:
@@ -168,7 +201,10 @@ func (d generator) desiredState() command.Body {
 		return b
 	}
 	if d.IntN(3) == 0 {
-		return command.RulesImport{Tenant: d.tenant(), Put: []command.RuleEntry{{ID: pick[fleet.RuleID](d, "r1", "r2", "r3"), Spec: rule("", "").Spec}}}
+		return command.RulesImport{
+			Tenant: d.tenant(),
+			Put:    []command.RuleEntry{{ID: pick[fleet.RuleID](d, "r1", "r2", "r3"), Spec: rule("", "").Spec}},
+		}
 	}
 	return command.RuleDelete{ID: pick[fleet.RuleID](d, "r1", "r2", "r3"), Tenant: d.tenant()}
 }
@@ -188,22 +224,31 @@ func (d generator) topology() command.Body {
 	case 2:
 		return command.MemberJoin{Token: d.join(), Member: fleet.Member{ID: d.member()}}
 	case 3:
-		return with(joinToken(d.join(), pick(d, fleet.JoinNode, fleet.JoinMember)), func(b *command.JoinTokenPut) { b.Token.Region = pick[fleet.RegionName](d, "eu", "eu", "") })
+		return with(joinToken(d.join(), pick(d, fleet.JoinNode, fleet.JoinMember)), func(b *command.JoinTokenPut) {
+			b.Token.Region = pick[fleet.RegionName](d, "eu", "eu", "")
+		})
 	case 4:
 		return command.NodeEnroll{Token: d.join(), ID: d.node(), Spec: fleet.NodeSpec{Addresses: d.addrs()}}
 	case 5, 13:
 		return d.identity()
 	case 6, 10, 11:
-		return command.NodePut{Put: d.put(), ID: d.node(), Spec: fleet.NodeSpec{Group: d.group(), Region: "eu", Addresses: d.addrs()}}
+		return command.NodePut{
+			Put: d.put(), ID: d.node(), Spec: fleet.NodeSpec{Group: d.group(), Region: "eu", Addresses: d.addrs()},
+		}
 	case 7:
 		return command.NodeRevoke{ID: d.node()}
 	case 8:
-		return command.NodesReport{Reports: []command.NodeReport{{ID: d.node(), Observed: fleet.NodeObserved{State: fleet.NodeUp, Boot: pick(d, "a", "b")}}, {ID: d.node()}}}
+		return command.NodesReport{
+			Reports: []command.NodeReport{
+				{ID: d.node(), Observed: fleet.NodeObserved{State: fleet.NodeUp, Boot: pick(d, "a", "b")}}, {ID: d.node()},
+			},
+		}
 	}
 	var b command.ManifestsAdvance
 	for range d.IntN(3) {
 		b.Manifests = append(b.Manifests, command.ManifestAdvance{
-			Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts, "bad"), Version: fleet.Version{Incarnation: 1, Generation: d.Uint64N(4)}, Root: fleet.DigestOf(nil),
+			Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts, "bad"),
+			Version: fleet.Version{Incarnation: 1, Generation: d.Uint64N(4)}, Root: fleet.DigestOf(nil),
 		})
 	}
 	return b
@@ -230,15 +275,21 @@ func (d generator) certificates() command.Body {
 	switch d.IntN(10) {
 	case 9:
 		if d.IntN(2) == 0 {
-			return command.RenewalPlan{Host: h, Generation: generation, Renewal: fleet.Renewal{At: noon, Source: fleet.RenewalLifetime}}
+			return command.RenewalPlan{
+				Host: h, Generation: generation, Renewal: fleet.Renewal{At: noon, Source: fleet.RenewalLifetime},
+			}
 		}
 		return command.OrderProgress{ID: d.order(), Submitted: true, URL: pick(d, "", "https://ca.example/order/1")}
 	case 8:
 		return d.locksAndKeys()
 	case 7:
-		return resolve(d.host(), d.tenant(), pick(d, "consul://web", "consul://web?tag=a"), pick(d, "http://203.0.113.7:80", "http://10.0.0.1:80"))
+		return resolve(d.host(), d.tenant(), pick(d, "consul://web", "consul://web?tag=a"),
+			pick(d, "http://203.0.113.7:80", "http://10.0.0.1:80"))
 	case 0:
-		return command.HostObserve{Name: d.host(), Tenant: d.tenant(), Observed: fleet.HostObserved{Phase: pick(d, fleet.PhaseActive, fleet.PhaseOrdering)}}
+		return command.HostObserve{
+			Name: d.host(), Tenant: d.tenant(),
+			Observed: fleet.HostObserved{Phase: pick(d, fleet.PhaseActive, fleet.PhaseOrdering)},
+		}
 	case 1:
 		return challenge(d.host(), d.cert(), pick(d, "t1", "t2", ""))
 	case 2:
@@ -258,27 +309,43 @@ func (d generator) locksAndKeys() command.Body {
 		if d.IntN(2) == 0 {
 			return command.LockRelease{Name: "a", Holder: pick(d, "x", "x", "")}
 		}
-		return command.LockAcquire{Name: pick(d, "a", "a", "b", ""), Holder: pick(d, "x", "x", "y", ""), Until: noon.Add(time.Duration(d.IntN(12)) * time.Minute)}
+		return command.LockAcquire{
+			Name: pick(d, "a", "a", "b", ""), Holder: pick(d, "x", "x", "y", ""),
+			Until: noon.Add(time.Duration(d.IntN(12)) * time.Minute),
+		}
 	}
 	if d.IntN(3) == 0 {
-		return command.GroupRekey{Group: d.group(), From: 1 + d.Uint64N(2), Cause: pick(d, fleet.EpochDaily, fleet.EpochRekey, fleet.EpochEvicted), Node: d.node(), Certificates: d.IntN(2) == 0}
+		return command.GroupRekey{
+			Group: d.group(), From: 1 + d.Uint64N(2),
+			Cause: pick(d, fleet.EpochDaily, fleet.EpochRekey, fleet.EpochEvicted), Node: d.node(),
+			Certificates: d.IntN(2) == 0,
+		}
 	}
 	if d.IntN(2) == 0 {
-		return rotateKEK(pick(d, "kek", "kek-1", "kek-2"), pick(d, "kek-1", "kek-2"), pick(d, []fleet.MemberID{"m1", "m2", "m3"}, []fleet.MemberID{"m1"})...)
+		return rotateKEK(pick(d, "kek", "kek-1", "kek-2"), pick(d, "kek-1", "kek-2"),
+			pick(d, []fleet.MemberID{"m1", "m2", "m3"}, []fleet.MemberID{"m1"})...)
 	}
 	sealed := fleet.Sealed{Key: pick(d, "kek", "kek-1", "kek-2"), Ciphertext: secretBytes}
 	return command.SecretsReencrypt{
 		KEK:          pick(d, sealed.Key, sealed.Key, "kek-3"),
 		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1 + d.Uint64N(2), Key: sealed}},
 		Orders:       []command.OrderReencrypt{{ID: d.order(), Key: sealed}},
-		Entries:      []command.EntryReencrypt{{Key: "a", PreviousDigest: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes}},
+		Entries: []command.EntryReencrypt{
+			{Key: "a", PreviousDigest: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes},
+		},
 	}
 }
 
 // log generates n commands and their log entries. The timestamps are not monotonic.
 func (d generator) log(t *testing.T, n int) (entries [][]byte, bodies []command.Body) {
 	t.Helper()
-	bodies = []command.Body{clusterInit(), tenant("acme"), tenant("beta"), host("a.example.com", "acme", "la"), order("o1", "a.example.com", "acme", 1), commit("o1", "a.example.com", "acme", 1), command.OriginCertPut{Certificate: originCert("a.example.com", "acme", "https://203.0.113.10", 1)}, integration("siem", "acme", command.Put{Create: true}), joinToken("j0", fleet.JoinNode), enroll("j0", "n1", "203.0.113.9")}
+	bodies = []command.Body{
+		clusterInit(), tenant("acme"), tenant("beta"), host("a.example.com", "acme", "la"),
+		order("o1", "a.example.com", "acme", 1), commit("o1", "a.example.com", "acme", 1),
+		command.OriginCertPut{Certificate: originCert("a.example.com", "acme", "https://203.0.113.10", 1)},
+		integration("siem", "acme", command.Put{Create: true}), joinToken("j0", fleet.JoinNode),
+		enroll("j0", "n1", "203.0.113.9"),
+	}
 	for len(bodies) < n {
 		bodies = append(bodies, d.command())
 	}
@@ -286,7 +353,10 @@ func (d generator) log(t *testing.T, n int) (entries [][]byte, bodies []command.
 		zone := time.FixedZone("", pick(d, 0, 3600, -7*3600))
 		h := header(noon.Add(time.Duration(d.IntN(1200)) * time.Second).In(zone))
 		if d.IntN(4) == 0 {
-			h.Idempotency = &command.IdempotencyKey{Caller: pick(d, "a", "b"), Key: pick(d, "1", "2", "3", ""), Request: b.Type().String(), Expires: h.Time.Add(time.Duration(d.IntN(600)) * time.Second)}
+			h.Idempotency = &command.IdempotencyKey{
+				Caller: pick(d, "a", "b"), Key: pick(d, "1", "2", "3", ""), Request: b.Type().String(),
+				Expires: h.Time.Add(time.Duration(d.IntN(600)) * time.Second),
+			}
 		}
 		e, err := command.Encode(h, b)
 		if err != nil {
@@ -303,8 +373,10 @@ const zeroOrOne = -1
 // wantAuditEntries returns the number of audit entries that an accepted command writes.
 func wantAuditEntries(b command.Body) int {
 	switch b := b.(type) {
-	case command.HostObserve, command.NodesReport, command.AuditArchive, command.AuditDrop, command.AuditCheckpoint, command.TokensUsed, command.SnapshotStage, command.IdempotencyKeysExpire,
-		command.OrderProgress, command.RenewalPlan, command.LockAcquire, command.LockRelease, command.DNSSetsPut, command.CAObserve, command.FeedStage, command.IntegrationsProgress:
+	case command.HostObserve, command.NodesReport, command.AuditArchive, command.AuditDrop, command.AuditCheckpoint,
+		command.TokensUsed, command.SnapshotStage, command.IdempotencyKeysExpire,
+		command.OrderProgress, command.RenewalPlan, command.LockAcquire, command.LockRelease, command.DNSSetsPut,
+		command.CAObserve, command.FeedStage, command.IntegrationsProgress:
 		return 0
 	case command.RevocationPut:
 		if b.Delete || !b.Revoked {
@@ -345,7 +417,8 @@ func TestApply_Deterministic(t *testing.T) {
 			r := one.applyEntry(t, e)
 			grown := int(one.state.Read().AuditHead().Seq - audit)
 			if r.Err != nil && (rows != "" && one.rows(t) != rows || grown != 0) {
-				t.Fatalf("seed %d, command %d: %s changed the state although it was rejected: %v", seed, i, bodies[i].Type(), r.Err)
+				t.Fatalf("seed %d, command %d: %s changed the state although it was rejected: %v", seed, i,
+					bodies[i].Type(), r.Err)
 			}
 			if r.Err == nil {
 				accepted[bodies[i].Type()]++

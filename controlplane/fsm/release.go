@@ -20,7 +20,8 @@ func (p *processor) releaseWithdraw(b *command.ReleaseWithdraw) (any, error) {
 	before, _ := p.tx.NodeReleases()
 	r, ok := before.RulesRelease(b.Version)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", b.Version)
+		return nil, fleet.NewError(fleet.ErrNotFound, "version",
+			"release %.40s does not exist: see 'fleetctl ruleset list'", b.Version)
 	}
 	if w, withdrawn := before.Withdrawals[r.Digest]; withdrawn {
 		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was already withdrawn: %s", b.Version, w.Reason)
@@ -95,7 +96,8 @@ type auditedPublication struct {
 // versions reach different results and diverge.
 func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
 	before, exists := p.tx.NodeReleases()
-	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "release list"); err != nil {
+	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta,
+		"release list"); err != nil {
 		return nil, err
 	}
 	if b.Published.ID != release.PublishedID {
@@ -134,7 +136,8 @@ func (p *processor) evictFinding(all []fleet.ReleaseFinding) error {
 		}
 	}
 	if oldest == nil {
-		return fleet.NewError(fleet.ErrTooLarge, "finding", "the limit of %d open findings is reached: close some first", len(all))
+		return fleet.NewError(fleet.ErrTooLarge, "finding",
+			"the limit of %d open findings is reached: close some first", len(all))
 	}
 	p.tx.DeleteReleaseFinding(oldest.ID)
 	return nil
@@ -143,7 +146,8 @@ func (p *processor) evictFinding(all []fleet.ReleaseFinding) error {
 func (p *processor) releaseFindingClose(b *command.ReleaseFindingClose) (any, error) {
 	before, ok := p.tx.ReleaseFinding(b.ID)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "finding", "finding %.128s does not exist: see 'fleetctl release finding list'", b.ID)
+		return nil, fleet.NewError(fleet.ErrNotFound, "finding",
+			"finding %.128s does not exist: see 'fleetctl release finding list'", b.ID)
 	}
 	if p.header.Reason == "" {
 		return nil, fleet.Invalid("reason", "a reason is required to close %s", before)

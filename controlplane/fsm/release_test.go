@@ -30,7 +30,9 @@ func publishRules(revision uint64, releases ...string) command.NodeReleasesPut {
 	for _, r := range releases {
 		version, content, _ := strings.Cut(r, "=")
 		c := fleet.Content{Digest: fleet.DigestOf([]byte(content)), Size: int64(len(content))}
-		p.Rules = append(p.Rules, fleet.PublishedRules{RulesRelease: fleet.RulesRelease{Version: version, Content: c}, PublishedAt: noon})
+		p.Rules = append(p.Rules, fleet.PublishedRules{
+			RulesRelease: fleet.RulesRelease{Version: version, Content: c}, PublishedAt: noon,
+		})
 	}
 	return command.NodeReleasesPut{IfRevision: revision, Published: p}
 }
@@ -70,11 +72,28 @@ func TestReleases(t *testing.T) {
 		}
 	}
 	runCases(t, []testCase{
-		{name: "withdrawal applies to every version with the content", given: []command.Body{publishRules(0, "1.0.0=one", "1.0.1=one"), useRuleset("1.0.1")}, when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},
-		{name: "group update keeps ruleset", given: append(both, useRuleset("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
-		{name: "withdrawal rolls back to previous release", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
-		{name: "withdrawal rolls back to built-in rules", given: append(both, useRuleset("1.0.0")), when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},
-		{name: "withdraw twice", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"), wantErr: fleet.ErrConflict, errContains: "already"},
+		{
+			name:  "withdrawal applies to every version with the content",
+			given: []command.Body{publishRules(0, "1.0.0=one", "1.0.1=one"), useRuleset("1.0.1")},
+			when:  withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{}),
+		},
+		{
+			name: "group update keeps ruleset", given: append(both, useRuleset("1.0.0")),
+			when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}},
+			then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"}),
+		},
+		{
+			name: "withdrawal rolls back to previous release", given: append(both, previous), when: withdraw("1.1.0"),
+			object: "release/ruleset/1.1.0", then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"}),
+		},
+		{
+			name: "withdrawal rolls back to built-in rules", given: append(both, useRuleset("1.0.0")),
+			when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{}),
+		},
+		{
+			name: "withdraw twice", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"),
+			wantErr: fleet.ErrConflict, errContains: "already",
+		},
 		{name: "withdraw unknown release", when: withdraw("1.0.0"), wantErr: fleet.ErrNotFound},
 	})
 }
@@ -84,13 +103,16 @@ func TestNodeReleasesPut_RollsBackUnlistedRules(t *testing.T) {
 		listed []string
 		want   fleet.GroupRuleset
 	}{
-		"still listed":    {[]string{"1.0.0=one", "1.1.0=two", "1.2.0=three"}, fleet.GroupRuleset{Release: "1.1.0", Previous: "1.0.0"}},
+		"still listed": {
+			[]string{"1.0.0=one", "1.1.0=two", "1.2.0=three"}, fleet.GroupRuleset{Release: "1.1.0", Previous: "1.0.0"},
+		},
 		"current removed": {[]string{"1.0.0=one"}, fleet.GroupRuleset{Release: "1.0.0"}},
 		"content changed": {[]string{"1.0.0=one", "1.1.0=other"}, fleet.GroupRuleset{Release: "1.0.0"}},
 		"both removed":    {nil, fleet.GroupRuleset{}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := populated(t).mustApply(t, publishRules(0, "1.0.0=one", "1.1.0=two"), deployRuleset{Release: "1.1.0", Previous: "1.0.0"})
+			w := populated(t).mustApply(t, publishRules(0, "1.0.0=one", "1.1.0=two"),
+				deployRuleset{Release: "1.1.0", Previous: "1.0.0"})
 			p, _ := w.state.Read().NodeReleases()
 			w.mustApply(t, publishRules(p.Revision, test.listed...))
 			g, _ := w.state.Read().Group(fleet.DefaultGroup)
@@ -105,7 +127,10 @@ func TestNodeReleasesPut_RollsBackUnlistedRules(t *testing.T) {
 // state machine does not verify signatures.
 func publishNodeRelease(revision uint64, version string) command.NodeReleasesPut {
 	return command.NodeReleasesPut{IfRevision: revision, Published: release.Published{
-		ID: release.PublishedID, Repository: release.Repository{Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"), Descriptors: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)}},
+		ID: release.PublishedID, Repository: release.Repository{
+			Roots: [][]byte{[]byte("{}")}, Targets: []byte("{}"),
+			Descriptors: map[string][]byte{version: []byte(`{"version":"` + version + `"}`)},
+		},
 		EndOfLife: map[string]time.Time{version: noon}, Available: []string{version},
 	}}
 }
@@ -114,15 +139,25 @@ func TestNodeReleasesPut(t *testing.T) {
 	other := publishNodeRelease(0, "1.0.0")
 	other.Published.ID = "other"
 	runCases(t, []testCase{
-		{name: "first publication", when: publishNodeRelease(0, "1.0.0"), object: "node_releases", then: func(t *testing.T, v *state.View) {
-			p, _ := v.NodeReleases()
-			n, d, ok := p.Release("1.0.0")
-			if !ok || n.Version != "1.0.0" || !n.SupportedUntil.Equal(noon) || d != fleet.DigestOf(p.Repository.Descriptors["1.0.0"]) {
-				t.Errorf("%+v, %s, %v", n, d, ok)
-			}
-		}},
-		{name: "second first publication", given: []command.Body{publishNodeRelease(0, "1.0.0")}, when: publishNodeRelease(0, "1.1.0"), wantErr: fleet.ErrConflict, errContains: "already exists"},
-		{name: "stale revision", given: []command.Body{publishNodeRelease(0, "1.0.0")}, when: publishNodeRelease(1, "1.1.0"), wantErr: fleet.ErrChanged, errContains: "modified concurrently"},
+		{
+			name: "first publication", when: publishNodeRelease(0, "1.0.0"), object: "node_releases",
+			then: func(t *testing.T, v *state.View) {
+				p, _ := v.NodeReleases()
+				n, d, ok := p.Release("1.0.0")
+				if !ok || n.Version != "1.0.0" || !n.SupportedUntil.Equal(noon) ||
+					d != fleet.DigestOf(p.Repository.Descriptors["1.0.0"]) {
+					t.Errorf("%+v, %s, %v", n, d, ok)
+				}
+			},
+		},
+		{
+			name: "second first publication", given: []command.Body{publishNodeRelease(0, "1.0.0")},
+			when: publishNodeRelease(0, "1.1.0"), wantErr: fleet.ErrConflict, errContains: "already exists",
+		},
+		{
+			name: "stale revision", given: []command.Body{publishNodeRelease(0, "1.0.0")},
+			when: publishNodeRelease(1, "1.1.0"), wantErr: fleet.ErrChanged, errContains: "modified concurrently",
+		},
 		{name: "revision without publication", when: publishNodeRelease(1, "1.0.0"), wantErr: fleet.ErrNotFound},
 		{name: "wrong ID", when: other, wantErr: fleet.ErrInvalid},
 	})
@@ -131,7 +166,8 @@ func TestNodeReleasesPut(t *testing.T) {
 	p, _ := w.state.Read().NodeReleases()
 	w.mustApply(t, publishNodeRelease(p.Revision, "1.1.0"))
 	es := w.audit(t)
-	if last := es[len(es)-1]; !strings.Contains(string(last.Before), `"releases":["1.0.0"]`) || !strings.Contains(string(last.After), `"releases":["1.1.0"]`) || strings.Contains(string(last.After), "manifests") {
+	if last := es[len(es)-1]; !strings.Contains(string(last.Before), `"releases":["1.0.0"]`) ||
+		!strings.Contains(string(last.After), `"releases":["1.1.0"]`) || strings.Contains(string(last.After), "manifests") {
 		t.Errorf("before %s, after %s", last.Before, last.After)
 	}
 }

@@ -26,8 +26,9 @@ func (p *processor) snapshotStage(b *command.SnapshotStage) error {
 		return nil
 	}
 	if staged := p.tx.StagedParts(b.Restore); b.Seq != staged || staged >= maxParts {
-		return fleet.NewError(fleet.ErrConflict, "restore", "part %d of restore %s does not follow the %d staged parts: another restore began, or the snapshot "+
-			"has too many parts; restart the restore", b.Seq, b.Restore, staged)
+		return fleet.NewError(fleet.ErrConflict, "restore",
+			"part %d of restore %s does not follow the %d staged parts: another restore began, or the snapshot "+
+				"has too many parts; restart the restore", b.Seq, b.Restore, staged)
 	}
 	p.tx.Stage(state.StagedPart{Seq: b.Seq, Restore: b.Restore, Data: b.Data})
 	return nil
@@ -38,7 +39,8 @@ func (p *processor) snapshotStage(b *command.SnapshotStage) error {
 func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	cluster, _ := p.tx.Cluster()
 	if staged := p.tx.StagedParts(b.Restore); staged != b.Parts || staged == 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "restore", "restore %s has %d of %d parts because another restore began: restart the restore", b.Restore, staged, b.Parts)
+		return nil, fleet.NewError(fleet.ErrConflict, "restore",
+			"restore %s has %d of %d parts because another restore began: restart the restore", b.Restore, staged, b.Parts)
 	}
 	// The digest does not depend on the member's version, so all members reject a corrupt snapshot.
 	e, err := file.Verify(p.tx.StagedReader(b.Restore))
@@ -46,7 +48,9 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 		return nil, err
 	}
 	if e.SHA256 != b.SHA256 || e.Cluster != cluster.ID {
-		return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the staged snapshot belongs to cluster %s and has the digest %.12s; cluster %s expected %.12s", e.Cluster, e.SHA256, cluster.ID, b.SHA256)
+		return nil, fleet.NewError(fleet.ErrConflict, "snapshot",
+			"the staged snapshot belongs to cluster %s and has the digest %.12s; cluster %s expected %.12s", e.Cluster,
+			e.SHA256, cluster.ID, b.SHA256)
 	}
 	origin := fleet.SnapshotOrigin{Incarnation: e.Incarnation, Index: e.Index, Time: e.Time, StateHash: e.StateHash}
 	rec := fleet.IncarnationRecord{Cause: fleet.IncarnationByRestore, Snapshot: &origin, Statement: &b.Statement}
@@ -66,7 +70,9 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	p.mergeSnapshot(from.Read())
 	for _, t := range p.tx.Tenants() {
 		if err := p.placeTenant(t); err != nil {
-			return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot places tenant %s in node group %s, whose form or owner has changed since: restore a newer snapshot", t.ID, t.Spec.Group)
+			return nil, fleet.NewError(fleet.ErrConflict, "snapshot",
+				"the snapshot places tenant %s in node group %s, whose form or owner has changed since: restore a newer snapshot",
+				t.ID, t.Spec.Group)
 		}
 	}
 	p.tx.Unstage()
@@ -88,7 +94,8 @@ func (p *processor) mergeSnapshot(from *state.View) {
 	}
 	for _, c := range certificates {
 		old, ok := p.tx.Certificate(c.Host)
-		if h, known := p.tx.Host(c.Host); known && !h.Deleting() && h.Tenant == c.Tenant && (!ok || old.Generation < c.Generation) {
+		if h, known := p.tx.Host(c.Host); known && !h.Deleting() && h.Tenant == c.Tenant && (!ok ||
+			old.Generation < c.Generation) {
 			p.tx.PutCertificate(c)
 		}
 	}
@@ -132,13 +139,16 @@ func (p *processor) verifyStatement(s fleet.SignedIncarnation, cluster fleet.Clu
 		return 0, err
 	}
 	if i.Number <= cluster.Incarnation {
-		return 0, fleet.NewError(fleet.ErrConflict, "incarnation", "the statement is for incarnation %d, but the cluster is already in %d: sign a statement for a later incarnation", i.Number, cluster.Incarnation)
+		return 0, fleet.NewError(fleet.ErrConflict, "incarnation",
+			"the statement is for incarnation %d, but the cluster is already in %d: sign a statement for a later incarnation",
+			i.Number, cluster.Incarnation)
 	}
 	if !slices.ContainsFunc(cluster.ManifestKeys, func(k []byte) bool {
 		return slices.ContainsFunc(i.ManifestKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
 	}) {
-		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys", "the statement lists none of the cluster's manifest keys, so nodes would reject its manifests: sign "+
-			"a statement for the keys in 'fleetctl cluster status -o json'")
+		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys",
+			"the statement lists none of the cluster's manifest keys, so nodes would reject its manifests: sign "+
+				"a statement for the keys in 'fleetctl cluster status -o json'")
 	}
 	return i.Number, nil
 }
@@ -158,7 +168,9 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "the cluster is not initialized")
 	}
 	rec := fleet.IncarnationRecord{Number: b.Number, Cause: b.Cause}
-	if !slices.Contains([]fleet.IncarnationCause{fleet.IncarnationByRestore, fleet.IncarnationByRecovery, fleet.IncarnationByOperator}, b.Cause) {
+	if !slices.Contains([]fleet.IncarnationCause{
+		fleet.IncarnationByRestore, fleet.IncarnationByRecovery, fleet.IncarnationByOperator,
+	}, b.Cause) {
 		return nil, fleet.Invalid("cause", "%q is not a valid cause of an incarnation", string(b.Cause))
 	}
 	if len(b.Statement.Statement) > 0 {
@@ -172,7 +184,8 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 		rec.Statement = &b.Statement
 	}
 	if b.Number <= cluster.Incarnation {
-		return nil, fleet.NewError(fleet.ErrConflict, "incarnation", "incarnation %d is not later than %d, the current incarnation", b.Number, cluster.Incarnation)
+		return nil, fleet.NewError(fleet.ErrConflict, "incarnation",
+			"incarnation %d is not later than %d, the current incarnation", b.Number, cluster.Incarnation)
 	}
 	if b.Snapshot != (fleet.SnapshotOrigin{}) {
 		rec.Snapshot = &b.Snapshot

@@ -51,7 +51,9 @@ func snapshotFile(s *state.Store) []byte {
 	v := s.Read()
 	c, _ := v.Cluster()
 	var b bytes.Buffer
-	_, err := snapshot.Write(&b, snapshot.Envelope{Cluster: c.ID, Incarnation: c.Incarnation, Index: v.Index(), Time: noon, Member: "m1"},
+	_, err := snapshot.Write(&b, snapshot.Envelope{
+		Cluster: c.ID, Incarnation: c.Incarnation, Index: v.Index(), Time: noon, Member: "m1",
+	},
 		func(string) (fleet.Sealed, error) { return fleet.Sealed{Key: "kek"}, nil },
 		func(w io.Writer) error { _, err := v.WriteTo(w); return err })
 	if err != nil {
@@ -88,17 +90,29 @@ func shaOf(t testing.TB, file []byte) string {
 func (d generator) recovery() command.Body {
 	switch d.IntN(5) {
 	case 0, 1:
-		return command.SnapshotStage{Restore: pick(d, "r1", "r1", "r2", "Bad"), Seq: d.Uint64N(2), Data: pick(d, oldFile(), oldFile(), nil, []byte("rubbish"))}
+		return command.SnapshotStage{
+			Restore: pick(d, "r1", "r1", "r2", "Bad"), Seq: d.Uint64N(2),
+			Data: pick(d, oldFile(), oldFile(), nil, []byte("rubbish")),
+		}
 	case 2:
-		return command.ClusterRestore{Restore: pick(d, "r1", "r2"), Parts: 1, SHA256: shaOf(nil, oldFile()), Statement: statement(2 + d.Uint64N(200))}
+		return command.ClusterRestore{
+			Restore: pick(d, "r1", "r2"), Parts: 1, SHA256: shaOf(nil, oldFile()), Statement: statement(2 + d.Uint64N(200)),
+		}
 	case 3:
-		b := command.IncarnationStart{Number: 2 + d.Uint64N(50), Cause: pick(d, fleet.IncarnationByOperator, fleet.IncarnationByRecovery, "bad")}
+		b := command.IncarnationStart{
+			Number: 2 + d.Uint64N(50), Cause: pick(d, fleet.IncarnationByOperator, fleet.IncarnationByRecovery, "bad"),
+		}
 		if d.IntN(2) == 0 {
 			b.Statement = statement(b.Number)
 		}
 		return b
 	}
-	return command.DrillPut{Put: d.put(), Drill: fleet.Drill{ID: pick(d, "d1", "d2"), Kind: pick(d, fleet.DrillRestore, "bad"), State: pick(d, fleet.DrillRunning, fleet.DrillPassed)}}
+	return command.DrillPut{
+		Put: d.put(), Drill: fleet.Drill{
+			ID: pick(d, "d1", "d2"), Kind: pick(d, fleet.DrillRestore, "bad"),
+			State: pick(d, fleet.DrillRunning, fleet.DrillPassed),
+		},
+	}
 }
 
 func stage(id string, file []byte, parts int) []command.Body {
@@ -120,7 +134,8 @@ func TestClusterRestore_DesiredStateOnly(t *testing.T) {
 	file := snapshotFile(w.state)
 	before := w.state.Read()
 	w.mustApply(t,
-		rule("late-rule", "acme"), host("late.example.com", "acme", "l90"), tenant("late"), tenantToken("late-tok", "late"), operatorToken("op9"),
+		rule("late-rule", "acme"), host("late.example.com", "acme", "l90"), tenant("late"),
+		tenantToken("late-tok", "late"), operatorToken("op9"),
 		joinToken("j90", fleet.JoinNode), enroll("j90", "late-node", "198.51.100.90"), joinToken("j91", fleet.JoinNode),
 		command.MemberPut{Member: fleet.Member{ID: "late-member", API: "x"}},
 	)
@@ -184,7 +199,14 @@ func TestClusterRestore_DesiredStateOnly(t *testing.T) {
 		t.Errorf("%+v", r.Object)
 	}
 	// Manifests restart at generation 1 in the new incarnation.
-	w.mustApply(t, command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
+	w.mustApply(t, command.ManifestsAdvance{
+		Manifests: []command.ManifestAdvance{
+			{
+				Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1},
+				Root: fleet.DigestOf(nil),
+			},
+		},
+	})
 }
 
 func TestClusterRestore_KeepsNewerCertificate(t *testing.T) {
@@ -214,54 +236,111 @@ func TestClusterRestore_Validation(t *testing.T) {
 	runCases(t, []testCase{
 		{name: "restore", given: stage("r1", file, 2), when: good, object: "cluster/c1"},
 		{name: "no parts", when: good, wantErr: fleet.ErrConflict, errContains: "0 of 2 parts"},
-		{name: "missing part", given: stage("r1", file, 2)[:1], when: good, wantErr: fleet.ErrConflict, errContains: "1 of 2 parts"},
-		{name: "superseded by another restore", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: good, wantErr: fleet.ErrConflict, errContains: "another restore began"},
-		{name: "interleaved parts", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: stage("r1", file, 2)[1], wantErr: fleet.ErrConflict, errContains: "another restore began"},
-		{name: "part out of order", given: stage("r1", file, 3)[:1], when: stage("r1", file, 3)[2], wantErr: fleet.ErrConflict, errContains: "does not follow"},
+		{
+			name: "missing part", given: stage("r1", file, 2)[:1], when: good, wantErr: fleet.ErrConflict,
+			errContains: "1 of 2 parts",
+		},
+		{
+			name: "superseded by another restore", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]),
+			when: good, wantErr: fleet.ErrConflict, errContains: "another restore began",
+		},
+		{
+			name: "interleaved parts", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]),
+			when: stage("r1", file, 2)[1], wantErr: fleet.ErrConflict, errContains: "another restore began",
+		},
+		{
+			name: "part out of order", given: stage("r1", file, 3)[:1], when: stage("r1", file, 3)[2],
+			wantErr: fleet.ErrConflict, errContains: "does not follow",
+		},
 		{name: "part without restore ID", when: command.SnapshotStage{Data: []byte("x")}, wantErr: fleet.ErrInvalid},
-		{name: "discard parts", given: stage("r1", file, 2), when: command.SnapshotStage{Restore: "r1"}, entries: -1, then: func(t *testing.T, v *state.View) {
-			t.Helper()
-			if v.StagedParts("r1") != 0 {
-				t.Error("staged parts were not deleted")
-			}
-		}},
+		{
+			name: "discard parts", given: stage("r1", file, 2), when: command.SnapshotStage{Restore: "r1"}, entries: -1,
+			then: func(t *testing.T, v *state.View) {
+				t.Helper()
+				if v.StagedParts("r1") != 0 {
+					t.Error("staged parts were not deleted")
+				}
+			},
+		},
 		{name: "corrupt snapshot", given: stage("r1", corrupt, 2), when: good, wantErr: fleet.ErrCorrupt},
-		{name: "digest mismatch", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.SHA256 = "00" }), wantErr: fleet.ErrConflict, errContains: "expected 00"},
-		{name: "snapshot of another cluster", given: stage("r1", other, 2), when: restoreOf(t, other, 2), wantErr: fleet.ErrConflict, errContains: "belongs to cluster c2"},
-		{name: "invalid statement signature", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), wantErr: fleet.ErrDenied},
-		{name: "statement for current incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.IncarnationByOperator}), when: good, wantErr: fleet.ErrConflict, errContains: "already in 2"},
-		{name: "statement with other manifest keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
-			b.Statement = statement(2, func(i *manifest.Incarnation) { i.ManifestKeys = [][]byte{publicOf(recoveryKey)} })
-		}), wantErr: fleet.ErrConflict, errContains: "none of the cluster's manifest keys"},
+		{
+			name: "digest mismatch", given: stage("r1", file, 2),
+			when: with(good, func(b *command.ClusterRestore) { b.SHA256 = "00" }), wantErr: fleet.ErrConflict,
+			errContains: "expected 00",
+		},
+		{
+			name: "snapshot of another cluster", given: stage("r1", other, 2), when: restoreOf(t, other, 2),
+			wantErr: fleet.ErrConflict, errContains: "belongs to cluster c2",
+		},
+		{
+			name: "invalid statement signature", given: stage("r1", file, 2),
+			when:    with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }),
+			wantErr: fleet.ErrDenied,
+		},
+		{
+			name: "statement for current incarnation",
+			given: append(stage("r1", file, 2),
+				command.IncarnationStart{Number: 2, Cause: fleet.IncarnationByOperator}), when: good,
+			wantErr: fleet.ErrConflict, errContains: "already in 2",
+		},
+		{
+			name: "statement with other manifest keys", given: stage("r1", file, 2),
+			when: with(good, func(b *command.ClusterRestore) {
+				b.Statement = statement(2, func(i *manifest.Incarnation) { i.ManifestKeys = [][]byte{publicOf(recoveryKey)} })
+			}), wantErr: fleet.ErrConflict, errContains: "none of the cluster's manifest keys",
+		},
 	})
 }
 
 func TestIncarnationStart(t *testing.T) {
 	lone := []fleet.Member{{ID: "m9", API: "127.0.0.9:1"}}
 	runCases(t, []testCase{
-		{name: "with statement", when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator, Statement: statement(7)}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
-			t.Helper()
-			c, _ := v.Cluster()
-			if rec, ok := v.Incarnation(7); !ok || c.Incarnation != 7 || rec.From != 1 || v.Statement() == nil || len(v.Incarnations()) != 1 {
-				t.Errorf("%+v %+v", c, rec)
-			}
-		}},
-		{name: "without statement", when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByRecovery, Members: lone, Token: operatorToken("fresh").Token}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
-			t.Helper()
-			if ms := v.Members(); v.Statement() != nil || len(ms) != 1 || ms[0].ID != "m9" {
-				t.Errorf("%+v", ms)
-			}
-			if _, ok := v.Token("fresh"); !ok {
-				t.Error("new operator token is missing")
-			}
-			if _, ok := v.JoinToken("j1"); ok {
-				t.Error("join token survived the recovery")
-			}
-		}},
-		{name: "number not increasing", given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}}, when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}, wantErr: fleet.ErrConflict, errContains: "not later than 7"},
-		{name: "statement for another number", when: command.IncarnationStart{Number: 8, Cause: fleet.IncarnationByOperator, Statement: statement(7)}, wantErr: fleet.ErrInvalid, errContains: "for incarnation 7"},
+		{
+			name:   "with statement",
+			when:   command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator, Statement: statement(7)},
+			object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+				t.Helper()
+				c, _ := v.Cluster()
+				if rec, ok := v.Incarnation(7); !ok || c.Incarnation != 7 || rec.From != 1 || v.Statement() == nil ||
+					len(v.Incarnations()) != 1 {
+					t.Errorf("%+v %+v", c, rec)
+				}
+			},
+		},
+		{
+			name: "without statement", when: command.IncarnationStart{
+				Number: 7, Cause: fleet.IncarnationByRecovery, Members: lone, Token: operatorToken("fresh").Token,
+			}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+				t.Helper()
+				if ms := v.Members(); v.Statement() != nil || len(ms) != 1 || ms[0].ID != "m9" {
+					t.Errorf("%+v", ms)
+				}
+				if _, ok := v.Token("fresh"); !ok {
+					t.Error("new operator token is missing")
+				}
+				if _, ok := v.JoinToken("j1"); ok {
+					t.Error("join token survived the recovery")
+				}
+			},
+		},
+		{
+			name:  "number not increasing",
+			given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}},
+			when:  command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}, wantErr: fleet.ErrConflict,
+			errContains: "not later than 7",
+		},
+		{
+			name:    "statement for another number",
+			when:    command.IncarnationStart{Number: 8, Cause: fleet.IncarnationByOperator, Statement: statement(7)},
+			wantErr: fleet.ErrInvalid, errContains: "for incarnation 7",
+		},
 		{name: "missing cause", when: command.IncarnationStart{Number: 8}, wantErr: fleet.ErrInvalid},
-		{name: "invalid token", when: command.IncarnationStart{Number: 8, Cause: fleet.IncarnationByRecovery, Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}}}, wantErr: fleet.ErrInvalid},
+		{
+			name: "invalid token", when: command.IncarnationStart{
+				Number: 8, Cause: fleet.IncarnationByRecovery,
+				Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}},
+			}, wantErr: fleet.ErrInvalid,
+		},
 	})
 }
 
@@ -272,11 +351,26 @@ func TestDrillPut(t *testing.T) {
 	runCases(t, []testCase{
 		{name: "start", when: started, object: "drill/d1"},
 		{name: "finish", given: []command.Body{started}, when: command.DrillPut{Drill: passed}, object: "drill/d1"},
-		{name: "finish twice", given: []command.Body{started, command.DrillPut{Drill: passed}}, when: command.DrillPut{Drill: passed}, wantErr: fleet.ErrConflict, errContains: "has ended"},
+		{
+			name: "finish twice", given: []command.Body{started, command.DrillPut{Drill: passed}},
+			when: command.DrillPut{Drill: passed}, wantErr: fleet.ErrConflict, errContains: "has ended",
+		},
 		{name: "finish unknown drill", when: command.DrillPut{Drill: passed}, wantErr: fleet.ErrNotFound},
-		{name: "stale revision", given: []command.Body{started}, when: command.DrillPut{Put: command.Put{IfRevision: 1}, Drill: d}, wantErr: fleet.ErrConflict, errContains: "reload it"},
-		{name: "unknown kind", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Kind = "fire" })}, wantErr: fleet.ErrInvalid},
-		{name: "detail too long", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Detail = strings.Repeat("x", 2000) })}, wantErr: fleet.ErrTooLarge},
+		{
+			name: "stale revision", given: []command.Body{started},
+			when: command.DrillPut{Put: command.Put{IfRevision: 1}, Drill: d}, wantErr: fleet.ErrConflict,
+			errContains: "reload it",
+		},
+		{
+			name:    "unknown kind",
+			when:    command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Kind = "fire" })},
+			wantErr: fleet.ErrInvalid,
+		},
+		{
+			name: "detail too long", when: command.DrillPut{
+				Put: create, Drill: with(d, func(d *fleet.Drill) { d.Detail = strings.Repeat("x", 2000) }),
+			}, wantErr: fleet.ErrTooLarge,
+		},
 	})
 	w := populated(t)
 	for i := range 205 {
@@ -326,7 +420,8 @@ func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
 	w.mustApply(t, command.ReleaseWithdraw{Version: "1.0.0"}, command.ReleaseWithdraw{Version: "1.1.0"})
 	w.mustApply(t, stage("r1", file, 1)...)
 	w.mustApply(t, restoreOf(t, file, 1))
-	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Canary != nil {
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" ||
+		g.Ruleset.Canary != nil {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }

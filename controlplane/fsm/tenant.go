@@ -20,7 +20,9 @@ func (p *processor) tenantPut(b *command.TenantPut) (any, error) {
 		return nil, err
 	}
 	if ok && t.Spec.Group != before.Spec.Group && len(p.tx.TenantHosts(t.ID)) > 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "group", "tenant %s has hosts, and moving it to node group %s would interrupt their traffic: delete them first", t.ID, t.Spec.Group)
+		return nil, fleet.NewError(fleet.ErrConflict, "group",
+			"tenant %s has hosts, and moving it to node group %s would interrupt their traffic: delete them first",
+			t.ID, t.Spec.Group)
 	}
 	p.tx.PutTenant(t)
 	return t, p.audit(b, "tenant/"+string(t.ID), t.ID, orNil(before, ok), t)
@@ -75,7 +77,8 @@ func (p *processor) rulePut(b *command.RulePut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)
 	}
 	if n := len(p.tx.RulesOf(b.Tenant)); !ok && n >= fleet.MaxRulesPerTenant {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "tenant %s has %d rules; the limit is %d", b.Tenant, n, fleet.MaxRulesPerTenant)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "tenant %s has %d rules; the limit is %d", b.Tenant, n,
+			fleet.MaxRulesPerTenant)
 	}
 	r := fleet.Rule{ID: b.ID, Tenant: b.Tenant, Spec: b.Spec, Meta: p.meta(before.Meta)}
 	if err := r.Validate(); err != nil {
@@ -116,7 +119,9 @@ func (p *processor) groupPut(b *command.GroupPut) (any, error) {
 		return nil, err
 	}
 	if ok && g.Spec.Form != before.Spec.Form && p.groupInUse(before) {
-		return nil, fleet.NewError(fleet.ErrConflict, "form", "node group %s has an owner, tenants, nodes or unused join tokens, so its form cannot change: create another group with 'fleetctl group add NAME --form %s'", g.Name, g.Spec.Form)
+		return nil, fleet.NewError(fleet.ErrConflict, "form",
+			"node group %s has an owner, tenants, nodes or unused join tokens, so its form cannot change: create "+
+				"another group with 'fleetctl group add NAME --form %s'", g.Name, g.Spec.Form)
 	}
 	p.tx.PutGroup(g)
 	return g, p.audit(b, "group/"+string(g.Name), g.Owner, orNil(before, ok), g)
@@ -164,9 +169,12 @@ func (p *processor) rulesImport(b *command.RulesImport) (any, error) {
 		last = max(last, r.Revision)
 	}
 	if b.Base != nil && *b.Base != (command.RulesBase{Count: len(current), Revision: last}) {
-		return nil, fleet.NewError(fleet.ErrChanged, "rules", "the rules of tenant %s were modified concurrently: import again", b.Tenant)
+		return nil, fleet.NewError(fleet.ErrChanged, "rules",
+			"the rules of tenant %s were modified concurrently: import again", b.Tenant)
 	}
-	out := command.RulesImported{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: append([]fleet.RuleID{}, b.Delete...)}
+	out := command.RulesImported{
+		Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: append([]fleet.RuleID{}, b.Delete...),
+	}
 	var before, after auditedRules
 	deleted := map[fleet.RuleID]bool{}
 	for _, id := range b.Delete {
@@ -200,7 +208,8 @@ func (p *processor) rulesImport(b *command.RulesImport) (any, error) {
 		after.Rules = append(after.Rules, r)
 	}
 	if n := len(current) + len(out.Added) - len(out.Deleted); n > fleet.MaxRulesPerTenant {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "tenant %s would have %d rules; the limit is %d", b.Tenant, n, fleet.MaxRulesPerTenant)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "tenant %s would have %d rules; the limit is %d",
+			b.Tenant, n, fleet.MaxRulesPerTenant)
 	}
 	if len(b.Delete)+len(after.Rules) > 0 {
 		p.stageRules(b.Tenant)

@@ -61,7 +61,8 @@ func (p *processor) stageHost(before fleet.Host, spec fleet.HostSpec) {
 // client certificates follow the current spec, so the previous origins would lose them.
 func (p *processor) bypassesCanary(before fleet.Host, spec fleet.HostSpec) bool {
 	return !reflect.DeepEqual(before.Spec.Origins, spec.Origins) &&
-		(slices.ContainsFunc(slices.Concat(before.Spec.Origins, spec.Origins), fleet.Origin.IsConsul) || len(p.tx.OriginCertsOf(before.Name)) > 0)
+		(slices.ContainsFunc(slices.Concat(before.Spec.Origins, spec.Origins), fleet.Origin.IsConsul) ||
+			len(p.tx.OriginCertsOf(before.Name)) > 0)
 }
 
 // addHostContent adds the spec of h to hosts unless an older spec is already present.
@@ -95,7 +96,8 @@ func (p *processor) stageChange(id fleet.TenantID, kind fleet.ManifestKind) (fle
 	if !ok {
 		r = p.newTenantRollout(id)
 		g, _ := p.tx.GroupOf(r)
-		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.IsServing) {
+		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 ||
+			!slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.IsServing) {
 			return r, false
 		}
 	}
@@ -202,7 +204,9 @@ func (p *processor) canaryManifestsAdvance(b *command.CanaryManifestsAdvance) er
 		}
 		h, ok := p.tx.Manifest(a.Group, a.Kind)
 		if next := h.Next(); !ok || a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "manifest", "canary manifest %s of group %s has generation %d, but the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
+			return fleet.NewError(fleet.ErrStale, "manifest",
+				"canary manifest %s of group %s has generation %d, but the next is %d", a.Kind, a.Group,
+				a.Version.Generation, next.Generation)
 		}
 		if _, err := p.activeNode(a.Node); err != nil {
 			return err
@@ -227,7 +231,8 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 	case b.Lift && !quarantined:
 		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s is not in quarantine", b.Tenant)
 	case !b.Lift && quarantined:
-		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s has been in quarantine since %s: %s", b.Tenant, before.Quarantine.At.UTC().Format("2006-01-02 15:04"), before.Quarantine.Reason)
+		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s has been in quarantine since %s: %s",
+			b.Tenant, before.Quarantine.At.UTC().Format("2006-01-02 15:04"), before.Quarantine.Reason)
 	}
 	r := before
 	if !ok {
@@ -255,14 +260,16 @@ func (p *processor) killSwitchPut(b *command.KillSwitchPut) (any, error) {
 		return nil, err
 	}
 	if lifetime := b.ExpiresAt.Sub(p.header.Time); lifetime <= 0 || lifetime > fleet.MaxKillSwitchLifetime {
-		return nil, fleet.Invalid("expires_at", "a kill switch must expire within the next %d days", int(fleet.MaxKillSwitchLifetime.Hours()/24))
+		return nil, fleet.Invalid("expires_at", "a kill switch must expire within the next %d days",
+			int(fleet.MaxKillSwitchLifetime.Hours()/24))
 	}
 	if _, known := p.tx.Tenant(b.Tenant); b.Tenant != "" && !known {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)
 	}
 	before, active := p.tx.KillSwitch(k.ID)
 	if n := len(p.tx.KillSwitches()); !active && n >= fleet.MaxKillSwitches {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "killswitch", "the limit of %d active kill switches is reached: turn off one that is no longer needed", n)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "killswitch",
+			"the limit of %d active kill switches is reached: turn off one that is no longer needed", n)
 	}
 	k.Meta = p.meta(before.Meta)
 	p.tx.PutKillSwitch(k)

@@ -54,9 +54,15 @@ func certificateCondition(f Facts, verified bool) fleet.Condition {
 	}
 	switch {
 	case f.Cert == nil && f.Order == nil:
-		return fleet.Condition{State: fleet.ConditionWaiting, Message: "the certificate will be ordered once the DNS records are in place"}
+		return fleet.Condition{
+			State: fleet.ConditionWaiting, Message: "the certificate will be ordered once the DNS records are in place",
+		}
 	case f.Cert == nil && f.Order.Attempts == 0 && f.Order.Problem == "":
-		return fleet.Condition{State: fleet.ConditionWaiting, Message: fmt.Sprintf("the certificate is being ordered with %s", f.Order.Challenge), NextCheck: f.Order.NextAttempt}
+		return fleet.Condition{
+			State:     fleet.ConditionWaiting,
+			Message:   fmt.Sprintf("the certificate is being ordered with %s", f.Order.Challenge),
+			NextCheck: f.Order.NextAttempt,
+		}
 	case f.Cert == nil:
 		c := problemCondition(*f.Order)
 		c.State = fleet.ConditionFalse
@@ -72,12 +78,17 @@ func certificateCondition(f Facts, verified bool) fleet.Condition {
 		return deployingCondition(f)
 	case f.Order != nil && f.Order.Problem != "":
 		c := problemCondition(*f.Order)
-		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonRenewalBlocked, Message: c.Reason + ": " + c.Message, Action: c.Action, NextCheck: c.NextCheck}
+		return fleet.Condition{
+			State: fleet.ConditionWaiting, Reason: fleet.ReasonRenewalBlocked, Message: c.Reason + ": " + c.Message,
+			Action: c.Action, NextCheck: c.NextCheck,
+		}
 	case f.Order == nil && f.Host.Observed.Challenge == "" && !f.Now.Before(f.Cert.RenewAt()):
 		ownership := f.Host.Observed.Ownership
 		return fleet.Condition{
-			State: fleet.ConditionWaiting, Reason: fleet.ReasonRenewalBlocked, Action: ownership.Action, NextCheck: ownership.NextCheck,
-			Message: fmt.Sprintf("the certificate expires at %s and cannot be renewed: %s", formatTime(f.Cert.NotAfter), ownership.Message),
+			State: fleet.ConditionWaiting, Reason: fleet.ReasonRenewalBlocked, Action: ownership.Action,
+			NextCheck: ownership.NextCheck,
+			Message: fmt.Sprintf("the certificate expires at %s and cannot be renewed: %s", formatTime(f.Cert.NotAfter),
+				ownership.Message),
 		}
 	}
 	return fleet.Condition{State: fleet.ConditionTrue, NextCheck: f.Cert.RenewAt()}
@@ -92,7 +103,10 @@ func deployingCondition(f Facts) fleet.Condition {
 	case isHandshakeFailure(f.Host.Observed.Certificate):
 		return f.Host.Observed.Certificate
 	}
-	return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: "all nodes have the certificate; verifying it with a handshake"}
+	return fleet.Condition{
+		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial,
+		Message: "all nodes have the certificate; verifying it with a handshake",
+	}
 }
 
 func isHandshakeFailure(c fleet.Condition) bool {

@@ -36,8 +36,9 @@ func ApplyHandshake(o fleet.HostObserved, generation uint64, err error, now time
 		return o
 	}
 	o.Certificate = updateCondition(o.Certificate, fleet.Condition{
-		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, NextCheck: now.Add(s.scaled(handshakeRetryInterval)),
-		Message: fmt.Sprintf("all nodes have the certificate, but the verification handshake failed: %v", err),
+		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial,
+		NextCheck: now.Add(s.scaled(handshakeRetryInterval)),
+		Message:   fmt.Sprintf("all nodes have the certificate, but the verification handshake failed: %v", err),
 	}, now)
 	return o
 }

@@ -125,7 +125,8 @@ func targetPhase(f Facts, o fleet.HostObserved, s Schedule) fleet.HostPhase {
 // isMoved reports whether a previously correct record now points elsewhere. A proxied record or a failed lookup is
 // inconclusive.
 func isMoved(routing fleet.Condition) bool {
-	return routing.State == fleet.ConditionFalse && (routing.Reason == fleet.ReasonDNSMissing || routing.Reason == fleet.ReasonDNSWrongTarget)
+	return routing.State == fleet.ConditionFalse && (routing.Reason == fleet.ReasonDNSMissing ||
+		routing.Reason == fleet.ReasonDNSWrongTarget)
 }
 
 // RollUp derives a host's summary status from its phase, its conditions and their age.
@@ -135,10 +136,13 @@ func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 	switch {
 	case o.Phase == fleet.PhaseDetached:
 		return fleet.StatusSuspended
-	case bad && (c.Reason == fleet.ReasonRenewalBlocked || c.Reason == fleet.ReasonUploadNeeded || c.Reason == fleet.ReasonCARejectedName || c.Reason == fleet.ReasonCAAForbidden),
-		c.State == fleet.ConditionWaiting && o.Phase == fleet.PhasePendingDNS && o.Ownership.State == fleet.ConditionWaiting && now.Sub(o.Ownership.Since) > s.scaled(dnsTimeout):
+	case bad && (c.Reason == fleet.ReasonRenewalBlocked || c.Reason == fleet.ReasonUploadNeeded ||
+		c.Reason == fleet.ReasonCARejectedName || c.Reason == fleet.ReasonCAAForbidden),
+		c.State == fleet.ConditionWaiting && o.Phase == fleet.PhasePendingDNS &&
+			o.Ownership.State == fleet.ConditionWaiting && now.Sub(o.Ownership.Since) > s.scaled(dnsTimeout):
 		return fleet.StatusFailed
-	case bad, c.Reason == fleet.ReasonRenewalBlocked, c.Reason == fleet.ReasonUploadNeeded && o.VerifiedGeneration > 0, o.Ownership.State == fleet.ConditionFalse, o.Routing.State == fleet.ConditionFalse,
+	case bad, c.Reason == fleet.ReasonRenewalBlocked, c.Reason == fleet.ReasonUploadNeeded && o.VerifiedGeneration > 0,
+		o.Ownership.State == fleet.ConditionFalse, o.Routing.State == fleet.ConditionFalse,
 		// clients may be getting the same handshake failure
 		o.Phase == fleet.PhaseRenewing && isHandshakeFailure(c) && now.Sub(c.Since) >= s.scaled(time.Minute):
 		return fleet.StatusAttention
@@ -150,13 +154,16 @@ func RollUp(o fleet.HostObserved, now time.Time, s Schedule) fleet.HostStatus {
 
 // Equal reports whether two observed states are equal.
 func Equal(a, b fleet.HostObserved) bool {
-	return a.Phase == b.Phase && a.Status == b.Status && a.Challenge == b.Challenge && a.VerifiedGeneration == b.VerifiedGeneration &&
+	return a.Phase == b.Phase && a.Status == b.Status && a.Challenge == b.Challenge &&
+		a.VerifiedGeneration == b.VerifiedGeneration &&
 		a.PlainHTTP == b.PlainHTTP &&
-		equalConditions(a.Ownership, b.Ownership) && equalConditions(a.Certificate, b.Certificate) && equalConditions(a.Routing, b.Routing)
+		equalConditions(a.Ownership, b.Ownership) && equalConditions(a.Certificate, b.Certificate) &&
+		equalConditions(a.Routing, b.Routing)
 }
 
 func equalConditions(a, b fleet.Condition) bool {
-	return a.State == b.State && a.Reason == b.Reason && a.Message == b.Message && a.Action == b.Action && a.Since.Equal(b.Since) && a.NextCheck.Equal(b.NextCheck)
+	return a.State == b.State && a.Reason == b.Reason && a.Message == b.Message && a.Action == b.Action &&
+		a.Since.Equal(b.Since) && a.NextCheck.Equal(b.NextCheck)
 }
 
 // updateCondition returns c as the successor of old. It preserves Since if the state and reason are unchanged, and
@@ -167,7 +174,8 @@ func updateCondition(old, c fleet.Condition, now time.Time) fleet.Condition {
 	}
 	c.Since = now
 	same := old.State == c.State && old.Reason == c.Reason
-	if first := old.State == fleet.ConditionUnknown && c.State == fleet.ConditionWaiting; (same || first) && !old.Since.IsZero() {
+	if first := old.State == fleet.ConditionUnknown && c.State == fleet.ConditionWaiting; (same || first) &&
+		!old.Since.IsZero() {
 		c.Since = old.Since
 	}
 	return c

@@ -77,17 +77,26 @@ func serving(certificate, traffic fleet.DNSVerdict) fleet.Host {
 }
 
 func order(attempts int, problem string, next time.Time) *fleet.Order {
-	return &fleet.Order{Host: "api.example.com", State: fleet.OrderQueued, Challenge: fleet.ChallengeDNS01, Attempts: attempts, Problem: problem, NextAttempt: next}
+	return &fleet.Order{
+		Host: "api.example.com", State: fleet.OrderQueued, Challenge: fleet.ChallengeDNS01, Attempts: attempts,
+		Problem: problem, NextAttempt: next,
+	}
 }
 
 func cert(generation uint64) *fleet.Certificate {
-	return &fleet.Certificate{Host: "api.example.com", Generation: generation, NotBefore: t0.Add(-time.Hour), NotAfter: t0.Add(-time.Hour).Add(90 * 24 * time.Hour)}
+	return &fleet.Certificate{
+		Host: "api.example.com", Generation: generation, NotBefore: t0.Add(-time.Hour),
+		NotAfter: t0.Add(-time.Hour).Add(90 * 24 * time.Hour),
+	}
 }
 
 func TestDecide(t *testing.T) {
 	renewal := cert(1).RenewAt()
 	failedHandshake := checked(correct, correct)
-	failedHandshake.Observed.Certificate = fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: "handshake: no", Since: t0, NextCheck: t0.Add(5 * time.Second)}
+	failedHandshake.Observed.Certificate = fleet.Condition{
+		State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: "handshake: no", Since: t0,
+		NextCheck: t0.Add(5 * time.Second),
+	}
 	broken := serving(correct, correct)
 	broken.Observed = checkDNS(broken.Observed, finding(missing, missing), t0.Add(time.Hour))
 	unresolvable := serving(correct, correct)
@@ -101,41 +110,193 @@ func TestDecide(t *testing.T) {
 		reason  string
 		actions []string
 	}{
-		{"new host checks DNS", hoststate.Facts{Host: claimed()}, fleet.PhaseClaimed, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"dns"}},
-		{"waits without records", hoststate.Facts{Host: checked(missing, missing)}, fleet.PhasePendingDNS, fleet.StatusPending, fleet.ConditionWaiting, "", nil},
-		{"fails after a week without records", hoststate.Facts{Host: checked(missing, missing), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhasePendingDNS, fleet.StatusFailed, fleet.ConditionWaiting, "", []string{"dns"}},
-		{"orders with the certificate record", hoststate.Facts{Host: checked(correct, missing)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
-		{"orders with the traffic record", hoststate.Facts{Host: checked(missing, correct)}, fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"order"}},
-		{"attempts a due order", hoststate.Facts{Host: checked(correct, correct), Order: order(0, "", t0)}, fleet.PhaseOrdering, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
-		{"failed order waits", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, nil},
-		{"failed order is retried", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute)), Now: t0.Add(time.Minute)}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, []string{"issue"}},
-		{"rejected name fails", hoststate.Facts{Host: checked(correct, correct), Order: order(1, "CA_REJECTED_NAME: policy", t0.Add(time.Minute))}, fleet.PhaseOrdering, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCARejectedName, nil},
-		{"deploys a new certificate", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"waits for lagging nodes", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: lagging}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"verifies a deployed certificate", hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
-		{"failed handshake waits", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"failed handshake is retried", hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed, Now: t0.Add(5 * time.Second)}, fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, []string{"handshake"}},
-		{"verified host is active", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", nil},
-		{"pending without the traffic record", hoststate.Facts{Host: serving(correct, missing), Cert: cert(1)}, fleet.PhaseActive, fleet.StatusPending, fleet.ConditionTrue, "", nil},
-		{"removed records need attention", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(time.Hour)}, fleet.PhaseMoved, fleet.StatusAttention, fleet.ConditionTrue, "", nil},
-		{"renews with a third of the lifetime left", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns", "order"}},
-		{"no second order during a renewal", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Order: order(0, "", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionTrue, "", []string{"dns"}},
-		{"failed renewal needs attention", hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Order: order(1, "CA_REJECTED: no", renewal.Add(time.Hour)), Now: renewal}, fleet.PhaseRenewing, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"renewal is blocked without records", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: renewal}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"blocked renewal fails at expiry", hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: cert(1).NotAfter}, fleet.PhaseActive, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"stays active while deploying a renewal", hoststate.Facts{Host: serving(correct, correct), Cert: cert(2), Edges: lagging}, fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil},
-		{"detaches a week after moving", hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionTrue, "", []string{"dns"}},
-		{"detached host is not renewed", hoststate.Facts{Host: broken, Cert: cert(1), Now: renewal}, fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked, []string{"dns"}},
-		{"SERVFAIL does not detach", hoststate.Facts{Host: unresolvable, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)}, fleet.PhaseActive, fleet.StatusAttention, fleet.ConditionTrue, "", []string{"dns"}},
-		{"CAA failure stays in preflight", hoststate.Facts{Host: checked(correct, correct), Order: order(0, hoststate.Problem(fleet.ReasonCAAForbidden, "example.com allows only digicert.com", "add it"), t0.Add(time.Minute))}, fleet.PhasePreflight, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCAAForbidden, nil},
-		{"published challenge is validating", hoststate.Facts{Host: checked(correct, correct), Order: order(0, "", t0), Attempting: true, Challenged: true}, fleet.PhaseValidating, fleet.StatusPending, fleet.ConditionWaiting, "", []string{"issue"}},
+		{
+			"new host checks DNS",
+			hoststate.Facts{Host: claimed()},
+			fleet.PhaseClaimed, fleet.StatusPending,
+			fleet.ConditionWaiting, "",
+			[]string{"dns"},
+		},
+		{
+			"waits without records",
+			hoststate.Facts{Host: checked(missing, missing)},
+			fleet.PhasePendingDNS,
+			fleet.StatusPending, fleet.ConditionWaiting, "", nil,
+		},
+		{
+			"fails after a week without records",
+			hoststate.Facts{Host: checked(missing, missing), Now: t0.Add(8 * 24 * time.Hour)},
+			fleet.PhasePendingDNS,
+			fleet.StatusFailed, fleet.ConditionWaiting, "",
+			[]string{"dns"},
+		},
+		{
+			"orders with the certificate record",
+			hoststate.Facts{Host: checked(correct, missing)},
+			fleet.PhasePreflight, fleet.StatusPending, fleet.ConditionWaiting, "",
+			[]string{"order"},
+		},
+		{
+			"orders with the traffic record",
+			hoststate.Facts{Host: checked(missing, correct)},
+			fleet.PhasePreflight,
+			fleet.StatusPending, fleet.ConditionWaiting, "",
+			[]string{"order"},
+		},
+		{
+			"attempts a due order",
+			hoststate.Facts{Host: checked(correct, correct), Order: order(0, "", t0)},
+			fleet.PhaseOrdering, fleet.StatusPending, fleet.ConditionWaiting, "",
+			[]string{"issue"},
+		},
+		{
+			"failed order waits", hoststate.Facts{
+				Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute)),
+			}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, nil,
+		},
+		{
+			"failed order is retried", hoststate.Facts{
+				Host: checked(correct, correct), Order: order(1, "CA_REJECTED: dns: no TXT", t0.Add(time.Minute)),
+				Now: t0.Add(time.Minute),
+			}, fleet.PhaseOrdering, fleet.StatusAttention, fleet.ConditionFalse, fleet.ReasonCARejected, []string{"issue"},
+		},
+		{
+			"rejected name fails", hoststate.Facts{
+				Host: checked(correct, correct), Order: order(1, "CA_REJECTED_NAME: policy", t0.Add(time.Minute)),
+			}, fleet.PhaseOrdering, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCARejectedName, nil,
+		},
+		{
+			"deploys a new certificate",
+			hoststate.Facts{Host: checked(correct, correct), Cert: cert(1)},
+			fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil,
+		},
+		{
+			"waits for lagging nodes",
+			hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: lagging},
+			fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil,
+		},
+		{
+			"verifies a deployed certificate",
+			hoststate.Facts{Host: checked(correct, correct), Cert: cert(1), Edges: deployed},
+			fleet.PhaseDeploying,
+			fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial,
+			[]string{"handshake"},
+		},
+		{
+			"failed handshake waits",
+			hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed},
+			fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil,
+		},
+		{
+			"failed handshake is retried",
+			hoststate.Facts{Host: failedHandshake, Cert: cert(1), Edges: deployed, Now: t0.Add(5 * time.Second)},
+			fleet.PhaseDeploying, fleet.StatusPending, fleet.ConditionWaiting, fleet.ReasonDeployPartial,
+			[]string{"handshake"},
+		},
+		{
+			"verified host is active",
+			hoststate.Facts{Host: serving(correct, correct), Cert: cert(1)},
+			fleet.PhaseActive, fleet.StatusActive, fleet.ConditionTrue, "", nil,
+		},
+		{
+			"pending without the traffic record",
+			hoststate.Facts{Host: serving(correct, missing), Cert: cert(1)},
+			fleet.PhaseActive, fleet.StatusPending, fleet.ConditionTrue, "", nil,
+		},
+		{
+			"removed records need attention",
+			hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(time.Hour)},
+			fleet.PhaseMoved, fleet.StatusAttention, fleet.ConditionTrue, "", nil,
+		},
+		{
+			"renews with a third of the lifetime left",
+			hoststate.Facts{Host: serving(correct, correct), Cert: cert(1), Now: renewal},
+			fleet.PhaseActive,
+			fleet.StatusActive, fleet.ConditionTrue, "",
+			[]string{"dns", "order"},
+		},
+		{
+			"no second order during a renewal",
+			hoststate.Facts{
+				Host: serving(correct, correct), Cert: cert(1), Order: order(0, "", renewal.Add(time.Hour)), Now: renewal,
+			},
+			fleet.PhaseRenewing, fleet.StatusActive, fleet.ConditionTrue, "",
+			[]string{"dns"},
+		},
+		{
+			"failed renewal needs attention",
+			hoststate.Facts{
+				Host: serving(correct, correct), Cert: cert(1),
+				Order: order(1, "CA_REJECTED: no", renewal.Add(time.Hour)), Now: renewal,
+			},
+			fleet.PhaseRenewing, fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked,
+			[]string{"dns"},
+		},
+		{
+			"renewal is blocked without records",
+			hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: renewal},
+			fleet.PhaseActive,
+			fleet.StatusAttention, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked,
+			[]string{"dns"},
+		},
+		{
+			"blocked renewal fails at expiry",
+			hoststate.Facts{Host: serving(missing, missing), Cert: cert(1), Now: cert(1).NotAfter},
+			fleet.PhaseActive,
+			fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonRenewalBlocked,
+			[]string{"dns"},
+		},
+		{
+			"stays active while deploying a renewal",
+			hoststate.Facts{Host: serving(correct, correct), Cert: cert(2), Edges: lagging},
+			fleet.PhaseRenewing,
+			fleet.StatusActive, fleet.ConditionWaiting, fleet.ReasonDeployPartial, nil,
+		},
+		{
+			"detaches a week after moving",
+			hoststate.Facts{Host: broken, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)},
+			fleet.PhaseDetached,
+			fleet.StatusSuspended, fleet.ConditionTrue, "",
+			[]string{"dns"},
+		},
+		{
+			"detached host is not renewed",
+			hoststate.Facts{Host: broken, Cert: cert(1), Now: renewal},
+			fleet.PhaseDetached, fleet.StatusSuspended, fleet.ConditionWaiting, fleet.ReasonRenewalBlocked,
+			[]string{"dns"},
+		},
+		{
+			"SERVFAIL does not detach",
+			hoststate.Facts{Host: unresolvable, Cert: cert(1), Now: t0.Add(8 * 24 * time.Hour)},
+			fleet.PhaseActive,
+			fleet.StatusAttention, fleet.ConditionTrue, "",
+			[]string{"dns"},
+		},
+		{
+			"CAA failure stays in preflight",
+			hoststate.Facts{
+				Host: checked(correct, correct),
+				Order: order(0, hoststate.Problem(fleet.ReasonCAAForbidden, "example.com allows only digicert.com",
+					"add it"), t0.Add(time.Minute)),
+			},
+			fleet.PhasePreflight, fleet.StatusFailed, fleet.ConditionFalse, fleet.ReasonCAAForbidden, nil,
+		},
+		{
+			"published challenge is validating",
+			hoststate.Facts{
+				Host: checked(correct, correct), Order: order(0, "", t0), Attempting: true, Challenged: true,
+			},
+			fleet.PhaseValidating, fleet.StatusPending, fleet.ConditionWaiting, "",
+			[]string{"issue"},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.facts.Now.IsZero() {
 				tc.facts.Now = t0
 			}
 			o, actions, wake := decide(tc.facts)
-			if o.Phase != tc.phase || o.Status != tc.status || o.Certificate.State != tc.cert || o.Certificate.Reason != tc.reason {
+			if o.Phase != tc.phase || o.Status != tc.status || o.Certificate.State != tc.cert ||
+				o.Certificate.Reason != tc.reason {
 				t.Errorf("got phase %s, status %s, certificate %+v", o.Phase, o.Status, o.Certificate)
 			}
 			if d := cmp.Diff(tc.actions, actions); d != "" {
@@ -183,7 +344,8 @@ func TestApplyDNSCheck_BacksOff(t *testing.T) {
 		t.Error(d)
 	}
 	h.Observed = checkDNS(h.Observed, finding(correct, correct), now)
-	if o := h.Observed; o.Ownership.State != fleet.ConditionTrue || !o.Ownership.Since.Equal(now) || !o.Routing.NextCheck.Equal(now.Add(time.Hour)) || o.Ownership.Message != "" {
+	if o := h.Observed; o.Ownership.State != fleet.ConditionTrue || !o.Ownership.Since.Equal(now) ||
+		!o.Routing.NextCheck.Equal(now.Add(time.Hour)) || o.Ownership.Message != "" {
 		t.Errorf("with correct records: got %+v", o.Ownership)
 	}
 	h.Observed = checkDNS(h.Observed, finding(missing, correct), now.Add(time.Hour))
@@ -191,7 +353,8 @@ func TestApplyDNSCheck_BacksOff(t *testing.T) {
 		t.Errorf("with only the traffic record: got %+v, want ownership and HTTP-01", o)
 	}
 	h.Observed = checkDNS(h.Observed, finding(missing, missing), now.Add(2*time.Hour))
-	if o := h.Observed; o.Routing.State != fleet.ConditionFalse || !o.Routing.NextCheck.Equal(now.Add(2*time.Hour+time.Second)) {
+	if o := h.Observed; o.Routing.State != fleet.ConditionFalse ||
+		!o.Routing.NextCheck.Equal(now.Add(2*time.Hour+time.Second)) {
 		t.Errorf("after the records were removed: got %+v", o.Routing)
 	}
 }
@@ -200,7 +363,8 @@ func TestApplyDNSCheck_WildcardNeedsCertificateRecord(t *testing.T) {
 	f := finding(missing, correct)
 	f.DNSOnly = true
 	o := checkDNS(claimed().Observed, f, t0)
-	if o.Challenge != "" || o.Ownership.State != fleet.ConditionWaiting || o.Ownership.Reason != fleet.ReasonDNSMissing || o.Routing.State != fleet.ConditionTrue {
+	if o.Challenge != "" || o.Ownership.State != fleet.ConditionWaiting ||
+		o.Ownership.Reason != fleet.ReasonDNSMissing || o.Routing.State != fleet.ConditionTrue {
 		t.Errorf("%+v", o)
 	}
 	f.Certificate = correct

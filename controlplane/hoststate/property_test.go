@@ -17,7 +17,8 @@ import (
 )
 
 var phases = []fleet.HostPhase{
-	fleet.PhaseClaimed, fleet.PhasePendingDNS, fleet.PhasePreflight, fleet.PhaseOrdering, fleet.PhaseValidating, fleet.PhaseIssuing,
+	fleet.PhaseClaimed, fleet.PhasePendingDNS, fleet.PhasePreflight, fleet.PhaseOrdering, fleet.PhaseValidating,
+	fleet.PhaseIssuing,
 	fleet.PhaseDeploying, fleet.PhaseActive, fleet.PhaseRenewing, fleet.PhaseMoved, fleet.PhaseDetached,
 }
 
@@ -34,12 +35,18 @@ func randomVerdict(r *rand.Rand) fleet.DNSVerdict {
 func randomFacts(r *rand.Rand, h fleet.Host, now time.Time) hoststate.Facts {
 	f := hoststate.Facts{Host: h, Now: now, Attempting: r.IntN(2) == 0, Challenged: r.IntN(2) == 0}
 	if r.IntN(2) == 0 {
-		f.Order = &fleet.Order{Host: h.Name, Attempts: r.IntN(3), NextAttempt: now.Add(time.Duration(r.IntN(7200)-3600) * time.Second)}
-		f.Order.Problem = pick(r, []string{"", "garbage", "CA_REJECTED: no", hoststate.Problem(pick(r, hoststate.Messages).Code, "seen", "wanted")})
+		f.Order = &fleet.Order{
+			Host: h.Name, Attempts: r.IntN(3), NextAttempt: now.Add(time.Duration(r.IntN(7200)-3600) * time.Second),
+		}
+		f.Order.Problem = pick(r, []string{
+			"", "garbage", "CA_REJECTED: no", hoststate.Problem(pick(r, hoststate.Messages).Code, "seen", "wanted"),
+		})
 	}
 	if r.IntN(2) == 0 {
 		begin := now.Add(-time.Duration(r.IntN(2400)) * time.Hour)
-		f.Cert = &fleet.Certificate{Host: h.Name, Generation: uint64(r.IntN(3)), NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour)}
+		f.Cert = &fleet.Certificate{
+			Host: h.Name, Generation: uint64(r.IntN(3)), NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour),
+		}
 	}
 	if r.IntN(3) > 0 {
 		f.Edges = &hoststate.Deployment{Published: r.IntN(2) == 0, Edges: r.IntN(3)}
@@ -59,7 +66,8 @@ func TestDecide_TakesOnlyLegalTransitions(t *testing.T) {
 			case 0:
 				h.Observed = hoststate.ApplyDNSCheck(h.Observed, finding(randomVerdict(r), randomVerdict(r)), now, schedule)
 			case 1:
-				h.Observed = hoststate.ApplyHandshake(h.Observed, uint64(r.IntN(3)), pick(r, []error{nil, errors.New("no")}), now, schedule)
+				h.Observed = hoststate.ApplyHandshake(h.Observed, uint64(r.IntN(3)),
+					pick(r, []error{nil, errors.New("no")}), now, schedule)
 			}
 			f := randomFacts(r, h, now)
 			settle(t, &f, taken)
@@ -107,11 +115,14 @@ func TestTransitions_AreValid(t *testing.T) {
 		}
 	}
 	for _, p := range phases {
-		if !hoststate.CanTransition(p, fleet.PhaseDeleting) || hoststate.CanTransition(p, fleet.PhaseClaimed) || hoststate.CanTransition(fleet.PhaseTombstone, p) || hoststate.CanTransition(fleet.PhaseDeleting, p) || hoststate.CanTransition(p, fleet.PhaseTombstone) {
+		if !hoststate.CanTransition(p, fleet.PhaseDeleting) || hoststate.CanTransition(p, fleet.PhaseClaimed) ||
+			hoststate.CanTransition(fleet.PhaseTombstone, p) || hoststate.CanTransition(fleet.PhaseDeleting, p) ||
+			hoststate.CanTransition(p, fleet.PhaseTombstone) {
 			t.Errorf("wrong transitions for phase %s", p)
 		}
 	}
-	if !hoststate.CanTransition(fleet.PhaseDeleting, fleet.PhaseTombstone) || hoststate.CanTransition(fleet.PhaseTombstone, fleet.PhaseDeleting) {
+	if !hoststate.CanTransition(fleet.PhaseDeleting, fleet.PhaseTombstone) ||
+		hoststate.CanTransition(fleet.PhaseTombstone, fleet.PhaseDeleting) {
 		t.Error("want a transition from deleting to tombstone, and none back")
 	}
 }
@@ -119,24 +130,34 @@ func TestTransitions_AreValid(t *testing.T) {
 func TestMessages(t *testing.T) {
 	seen := map[string]bool{}
 	for _, m := range hoststate.Messages {
-		if seen[m.Code] || m.Description == "" || m.Action == "" || m.Responsible == "" || m.NextCheck == "" || !strings.HasPrefix(m.Example, m.Code+": ") {
+		if seen[m.Code] || m.Description == "" || m.Action == "" || m.Responsible == "" || m.NextCheck == "" ||
+			!strings.HasPrefix(m.Example, m.Code+": ") {
 			t.Errorf("%+v", m)
 		}
 		seen[m.Code] = true
 	}
 	for _, code := range []string{
-		"DNS_MISSING", "DNS_WRONG_TARGET", "DNS_PARTIAL", "DNS_CONFLICT_AAAA", "DNS_PROXIED", "DNS_SERVFAIL", "DNSSEC_BOGUS", "CAA_FORBIDDEN", "CAA_LOOKUP_FAILED",
-		"CLAIMED_ELSEWHERE", "CA_RATE_LIMITED", "CA_REJECTED_NAME", "CA_UNAVAILABLE", "RENEWAL_BLOCKED", "DEPLOY_PARTIAL", "CA_REJECTED", "HTTP_UNREACHABLE",
+		"DNS_MISSING", "DNS_WRONG_TARGET", "DNS_PARTIAL", "DNS_CONFLICT_AAAA", "DNS_PROXIED", "DNS_SERVFAIL",
+		"DNSSEC_BOGUS", "CAA_FORBIDDEN", "CAA_LOOKUP_FAILED",
+		"CLAIMED_ELSEWHERE", "CA_RATE_LIMITED", "CA_REJECTED_NAME", "CA_UNAVAILABLE", "RENEWAL_BLOCKED",
+		"DEPLOY_PARTIAL", "CA_REJECTED", "HTTP_UNREACHABLE",
 	} {
 		if !seen[code] {
 			t.Errorf("%s has no message", code)
 		}
 	}
-	o := hoststate.ApplyDNSCheck(claimed().Observed, finding(fleet.DNSVerdict{Reason: fleet.ReasonDNSSECBogus, Message: "m"}, missing), t0, schedule)
+	o := hoststate.ApplyDNSCheck(claimed().Observed,
+		finding(fleet.DNSVerdict{Reason: fleet.ReasonDNSSECBogus, Message: "m"}, missing), t0, schedule)
 	bogus, _ := hoststate.Lookup(fleet.ReasonDNSSECBogus)
 	want := []fleet.HostAdvice{
-		{Condition: "ownership", Reason: "DNSSEC_BOGUS", Observation: "m", RequiredAction: bogus.Action, Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
-		{Condition: "routing", Reason: "DNS_MISSING", Observation: "no CNAME", RequiredAction: "set it", Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
+		{
+			Condition: "ownership", Reason: "DNSSEC_BOGUS", Observation: "m", RequiredAction: bogus.Action,
+			Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second),
+		},
+		{
+			Condition: "routing", Reason: "DNS_MISSING", Observation: "no CNAME", RequiredAction: "set it",
+			Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second),
+		},
 	}
 	if d := cmp.Diff(want, hoststate.Advise(o)); d != "" {
 		t.Error(d)
@@ -158,6 +179,7 @@ func TestPage_MatchesDocs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(hoststate.Page(), string(raw)); d != "" {
-		t.Errorf("docs/messages.md is outdated; run go test ./controlplane/hoststate -run TestPage -update (-want +got):\n%s", d)
+		t.Errorf("docs/messages.md is outdated; run go test ./controlplane/hoststate -run TestPage -update (-want +got):\n%s",
+			d)
 	}
 }

@@ -49,7 +49,10 @@ func TestScenarios(t *testing.T) {
 				t.Fatal(err)
 			}
 			script, want, _ := strings.Cut(string(raw), "---\n")
-			s := &scenario{t: t, host: claimed(), now: t0, ca: "ok", dns: finding(missing, missing), edges: hoststate.Deployment{Published: true, Edges: 2}}
+			s := &scenario{
+				t: t, host: claimed(), now: t0, ca: "ok", dns: finding(missing, missing),
+				edges: hoststate.Deployment{Published: true, Edges: 2},
+			}
 			for lines := bufio.NewScanner(strings.NewReader(script)); lines.Scan(); {
 				if line := strings.TrimSpace(lines.Text()); line != "" && !strings.HasPrefix(line, "#") {
 					s.do(line)
@@ -109,7 +112,9 @@ func (s *scenario) do(line string) {
 			s.t.Fatal(err)
 		}
 		g := s.host.Observed.VerifiedGeneration + 1
-		s.cert, s.order = &fleet.Certificate{Host: s.host.Name, Generation: g, NotBefore: s.now, NotAfter: s.now.Add(lifetime), Source: fleet.SourceUploaded}, nil
+		s.cert, s.order = &fleet.Certificate{
+			Host: s.host.Name, Generation: g, NotBefore: s.now, NotAfter: s.now.Add(lifetime), Source: fleet.SourceUploaded,
+		}, nil
 	case "remove":
 		c := *s.cert
 		c.RemovedAt = s.now
@@ -141,13 +146,17 @@ func verdictOf(word string) fleet.DNSVerdict {
 
 func (s *scenario) checkDNS() {
 	s.checks++
-	s.host.Observed = hoststate.ApplyDNSCheck(s.host.Observed, hoststate.AdjustForUpstreamCDN(s.host.Spec, s.dns), s.now, schedule)
+	s.host.Observed = hoststate.ApplyDNSCheck(s.host.Observed, hoststate.AdjustForUpstreamCDN(s.host.Spec, s.dns),
+		s.now, schedule)
 }
 
 // run executes the due actions until the given time.
 func (s *scenario) run(until time.Time) {
 	for range 100_000 {
-		f := hoststate.Facts{Host: s.host, Order: s.order, Cert: s.cert, Edges: &s.edges, Now: s.now, Attempting: s.attempting, Challenged: s.challenged, Rekey: s.rekey && s.cert != nil}
+		f := hoststate.Facts{
+			Host: s.host, Order: s.order, Cert: s.cert, Edges: &s.edges, Now: s.now, Attempting: s.attempting,
+			Challenged: s.challenged, Rekey: s.rekey && s.cert != nil,
+		}
 		before := s.host.Observed
 		o, p := hoststate.Decide(f, schedule)
 		if before.Phase != o.Phase && !hoststate.CanTransition(before.Phase, o.Phase) {
@@ -184,7 +193,10 @@ func (s *scenario) execute(p hoststate.Plan) (done bool) {
 		if s.cert != nil {
 			g = s.cert.Generation + 1
 		}
-		s.order = &fleet.Order{Host: s.host.Name, Generation: g, State: fleet.OrderQueued, Challenge: s.host.Observed.Challenge, NextAttempt: s.now}
+		s.order = &fleet.Order{
+			Host: s.host.Name, Generation: g, State: fleet.OrderQueued, Challenge: s.host.Observed.Challenge,
+			NextAttempt: s.now,
+		}
 		return true
 	}
 	if p.Issue && s.ca == "busy" && !s.attempting {
@@ -206,7 +218,9 @@ func (s *scenario) issue() {
 	s.attempts++
 	s.attempting = false
 	if s.ca == "ok" {
-		s.cert = &fleet.Certificate{Host: s.host.Name, Generation: s.order.Generation, NotBefore: s.now, NotAfter: s.now.Add(90 * 24 * time.Hour)}
+		s.cert = &fleet.Certificate{
+			Host: s.host.Name, Generation: s.order.Generation, NotBefore: s.now, NotAfter: s.now.Add(90 * 24 * time.Hour),
+		}
 		s.order, s.rekey = nil, false
 		return
 	}

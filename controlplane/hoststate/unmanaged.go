@@ -69,14 +69,19 @@ func unmanagedCondition(f Facts, verified bool) (fleet.Condition, bool) {
 	needed := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonUploadNeeded}
 	switch {
 	case isPlainHTTP(f) && !IsOwnershipProven(f.Host.Observed):
-		return fleet.Condition{State: fleet.ConditionWaiting, Message: "the host will be served over plain HTTP once DNS proves ownership"}, true
+		return fleet.Condition{
+			State: fleet.ConditionWaiting, Message: "the host will be served over plain HTTP once DNS proves ownership",
+		}, true
 	case isPlainHTTP(f) && (ServesPlainHTTP(f.Host.Observed) || f.Edges.Complete()):
 		return fleet.Condition{
 			State:   fleet.ConditionTrue,
 			Message: "certificates are disabled for this host: it is served over plain HTTP to an upstream CDN",
 		}, true
 	case isPlainHTTP(f):
-		return fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial, Message: f.Edges.describe("the host configuration")}, true
+		return fleet.Condition{
+			State: fleet.ConditionWaiting, Reason: fleet.ReasonDeployPartial,
+			Message: f.Edges.describe("the host configuration"),
+		}, true
 	case f.Cert == nil:
 		needed.Message = "the host requires an uploaded certificate and has none"
 		return needed, true
@@ -84,7 +89,8 @@ func unmanagedCondition(f Facts, verified bool) (fleet.Condition, bool) {
 		needed.State, needed.Message = fleet.ConditionFalse, expiredMessage(f.Cert)
 		return needed, true
 	case f.Rekey:
-		needed.Message = "the certificate's private key was on a node that may be compromised: upload a certificate with a new key"
+		needed.Message = "the certificate's private key was on a node that may be compromised: upload a " +
+			"certificate with a new key"
 		return needed, true
 	case !verified:
 		return deployingCondition(f), true
@@ -94,7 +100,8 @@ func unmanagedCondition(f Facts, verified bool) (fleet.Condition, bool) {
 		return fleet.Condition{State: fleet.ConditionTrue, NextCheck: next}, true
 	}
 	needed.NextCheck = next
-	needed.Message = fmt.Sprintf("the certificate expires at %s, in less than %d days, and is not renewed automatically", formatTime(f.Cert.NotAfter), int(last/(24*time.Hour)))
+	needed.Message = fmt.Sprintf("the certificate expires at %s, in less than %d days, and is not renewed automatically",
+		formatTime(f.Cert.NotAfter), int(last/(24*time.Hour)))
 	return needed, true
 }
 

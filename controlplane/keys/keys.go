@@ -37,8 +37,12 @@ type Keys struct {
 }
 
 // Generate creates the secrets of a new cluster and returns the record with their public and encrypted parts.
-func Generate(id fleet.ClusterID, zone fleet.HostName, sealer keyring.Sealer, recovery ed25519.PublicKey, now time.Time) (fleet.ClusterRecord, error) {
-	rec := fleet.ClusterRecord{Cluster: fleet.Cluster{ID: id, Zone: zone, RecoveryKey: recovery}, Secrets: map[fleet.SecretName]fleet.Sealed{}}
+func Generate(
+	id fleet.ClusterID, zone fleet.HostName, sealer keyring.Sealer, recovery ed25519.PublicKey, now time.Time,
+) (fleet.ClusterRecord, error) {
+	rec := fleet.ClusterRecord{
+		Cluster: fleet.Cluster{ID: id, Zone: zone, RecoveryKey: recovery}, Secrets: map[fleet.SecretName]fleet.Sealed{},
+	}
 	secrets := map[fleet.SecretName][]byte{}
 	for name, pem := range map[fleet.SecretName]*string{
 		fleet.SecretMemberCA: &rec.MemberCA, fleet.SecretNodeCA: &rec.NodeCA, fleet.SecretAPICA: &rec.APICA,
@@ -83,15 +87,19 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	for name, sealed := range c.Secrets {
 		b, err := sealer.Open(sealed, keyring.SecretAAD(c.ID, name))
 		if err != nil {
-			return nil, fleet.NewError(fleet.ErrDenied, "kek_file", "the key-encryption key does not decrypt the secrets of cluster %s, which are encrypted with %s: use "+
-				"the kek_file of a running member or the matching key from escrow", c.ID, sealed.Key)
+			return nil, fleet.NewError(fleet.ErrDenied, "kek_file",
+				"the key-encryption key does not decrypt the secrets of cluster %s, which are encrypted with %s: use "+
+					"the kek_file of a running member or the matching key from escrow", c.ID, sealed.Key)
 		}
 		plain[name] = b
 	}
 	for name, ca := range map[fleet.SecretName]struct {
 		pem string
 		to  **mtls.CA
-	}{fleet.SecretMemberCA: {c.MemberCA, &k.MemberCA}, fleet.SecretNodeCA: {c.NodeCA, &k.NodeCA}, fleet.SecretAPICA: {c.APICA, &k.APICA}} {
+	}{
+		fleet.SecretMemberCA: {c.MemberCA, &k.MemberCA}, fleet.SecretNodeCA: {c.NodeCA, &k.NodeCA},
+		fleet.SecretAPICA: {c.APICA, &k.APICA},
+	} {
 		loaded, err := mtls.LoadCA([]byte(ca.pem), plain[name])
 		if err != nil {
 			return nil, fmt.Errorf("load %s: %w", name, err)
@@ -100,19 +108,23 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	}
 	seed := plain[fleet.SecretManifestKey]
 	if len(seed) != ed25519.SeedSize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the manifest key has an invalid length of %d bytes", len(seed))
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key",
+			"the manifest key has an invalid length of %d bytes", len(seed))
 	}
 	k.manifestKey, k.groupMaster = ed25519.NewKeyFromSeed(seed), plain[fleet.SecretGroupMaster]
 	pub, _ := k.manifestKey.Public().(ed25519.PublicKey)
 	if !slices.ContainsFunc(c.ManifestKeys, func(known []byte) bool { return bytes.Equal(known, pub) }) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the manifest key does not match any public manifest key of cluster %s", c.ID)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key",
+			"the manifest key does not match any public manifest key of cluster %s", c.ID)
 	}
 	if seed = plain[fleet.SecretAuditKey]; len(seed) != ed25519.SeedSize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key has an invalid length of %d bytes", len(seed))
+		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key has an invalid length of %d bytes",
+			len(seed))
 	}
 	k.auditKey = ed25519.NewKeyFromSeed(seed)
 	if known := ed25519.PublicKey(c.AuditKey); !known.Equal(k.auditKey.Public()) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key does not match the public audit key of cluster %s", c.ID)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key",
+			"the audit key does not match the public audit key of cluster %s", c.ID)
 	}
 	if _, err := k.Group(fleet.DefaultGroup, 1); err != nil {
 		return nil, fmt.Errorf("%w: load %s: %w", fleet.ErrCorrupt, fleet.SecretGroupMaster, err)
@@ -121,7 +133,8 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 }
 
 func errNoKEK() error {
-	return fleet.NewError(fleet.ErrSealed, "kek_file", "this member has no key-encryption key and cannot sign or encrypt: set kek_file or use another member")
+	return fleet.NewError(fleet.ErrSealed, "kek_file",
+		"this member has no key-encryption key and cannot sign or encrypt: set kek_file or use another member")
 }
 
 // Check returns fleet.ErrSealed if the member has no KEK.
@@ -153,7 +166,9 @@ func (k *Keys) SignCanary(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
 		return fleet.SignedManifest{}, errNoKEK()
 	}
-	return manifest.Sign(manifest.Manifest{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.manifestKey)
+	return manifest.Sign(manifest.Manifest{
+		Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root,
+	}, k.manifestKey)
 }
 
 // Group derives a node group's key for an epoch. See state.View.EpochKey.
@@ -212,7 +227,8 @@ func (k *Keys) ReleaseKeys(entries []fleet.Entry) ([]ed25519.PrivateKey, error) 
 			return nil, fmt.Errorf("decrypt online key: %w", err)
 		}
 		if len(seed) != ed25519.SeedSize {
-			return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys", "an online key has an invalid length of %d bytes", len(seed))
+			return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys",
+				"an online key has an invalid length of %d bytes", len(seed))
 		}
 		out = append(out, ed25519.NewKeyFromSeed(seed))
 	}

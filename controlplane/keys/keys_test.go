@@ -39,7 +39,8 @@ func cluster(t *testing.T, sealer keyring.Sealer) fleet.ClusterRecord {
 func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 	sealer := kek(t)
 	c := cluster(t, sealer)
-	if c.ID != "c1" || c.Zone != "edge.example.net" || string(c.RecoveryKey) != "recovery" || len(c.AuditKey) != ed25519.PublicKeySize {
+	if c.ID != "c1" || c.Zone != "edge.example.net" || string(c.RecoveryKey) != "recovery" ||
+		len(c.AuditKey) != ed25519.PublicKeySize {
 		t.Errorf("%+v", c.Cluster)
 	}
 	one, err := keys.Open(c, sealer)
@@ -58,7 +59,10 @@ func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	gh := fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf(nil)}
+	gh := fleet.GroupManifest{
+		Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7},
+		Root: fleet.DigestOf(nil),
+	}
 	s1, err := one.SignManifest(gh)
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +74,8 @@ func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 	if diff := cmp.Diff(s1, s2); diff != "" {
 		t.Errorf("signatures differ between members: %s", diff)
 	}
-	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.ManifestKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
+	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.ManifestKeys[0]}); err != nil || h.Version != gh.Version ||
+		h.Group != gh.Group {
 		t.Errorf("%+v %v", h, err)
 	}
 	g1, err := one.Group("default", 1)
@@ -91,7 +96,9 @@ func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 	if second, _ := one.Group("second", 1); second == g1 {
 		t.Error("two groups share a key")
 	}
-	for name, ca := range map[string]interface{ CertPEM() []byte }{c.MemberCA: one.MemberCA, c.NodeCA: one.NodeCA, c.APICA: one.APICA} {
+	for name, ca := range map[string]interface{ CertPEM() []byte }{
+		c.MemberCA: one.MemberCA, c.NodeCA: one.NodeCA, c.APICA: one.APICA,
+	} {
 		if string(ca.CertPEM()) != name {
 			t.Error("a CA does not match its stored certificate")
 		}
@@ -104,7 +111,8 @@ func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 func TestGenerate_UniqueKeys(t *testing.T) {
 	sealer := kek(t)
 	a, b := cluster(t, sealer), cluster(t, sealer)
-	if string(a.ManifestKeys[0]) == string(b.ManifestKeys[0]) || string(a.AuditKey) == string(b.AuditKey) || a.NodeCA == b.NodeCA {
+	if string(a.ManifestKeys[0]) == string(b.ManifestKeys[0]) || string(a.AuditKey) == string(b.AuditKey) ||
+		a.NodeCA == b.NodeCA {
 		t.Error("two clusters share a key")
 	}
 	if string(a.Secrets[fleet.SecretGroupMaster].Ciphertext) == string(b.Secrets[fleet.SecretGroupMaster].Ciphertext) {
@@ -116,7 +124,8 @@ func TestOpen_WrongKEK(t *testing.T) {
 	c := cluster(t, kek(t))
 	_, err := keys.Open(c, kek(t))
 	var e *fleet.Error
-	if !errors.As(err, &e) || !errors.Is(err, fleet.ErrDenied) || e.Field != "kek_file" || !strings.Contains(e.Message, "cluster c1") || !strings.Contains(e.Message, "kek_file") {
+	if !errors.As(err, &e) || !errors.Is(err, fleet.ErrDenied) || e.Field != "kek_file" ||
+		!strings.Contains(e.Message, "cluster c1") || !strings.Contains(e.Message, "kek_file") {
 		t.Errorf("Open() = %v, want ErrDenied naming the cluster and kek_file", err)
 	}
 }
@@ -125,7 +134,8 @@ func TestOpen_RejectsTamperedSecrets(t *testing.T) {
 	sealer := kek(t)
 	for name, change := range map[string]func(c *fleet.ClusterRecord){
 		"two secrets swapped": func(c *fleet.ClusterRecord) {
-			c.Secrets[fleet.SecretNodeCA], c.Secrets[fleet.SecretMemberCA] = c.Secrets[fleet.SecretMemberCA], c.Secrets[fleet.SecretNodeCA]
+			c.Secrets[fleet.SecretNodeCA], c.Secrets[fleet.SecretMemberCA] = c.Secrets[fleet.SecretMemberCA],
+				c.Secrets[fleet.SecretNodeCA]
 		},
 		"secrets of another cluster": func(c *fleet.ClusterRecord) { c.ID = "c2" },
 		"missing manifest key":       func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretManifestKey) },

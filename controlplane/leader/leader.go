@@ -29,7 +29,10 @@ func Header(loop string, now time.Time) command.Header {
 // Reconcile calls step repeatedly until ctx is canceled or step fails. Each step returns the time until its next work
 // is due. Reconcile waits for that time or for a change signaled through watch, whichever comes first, and then for
 // pause. It calls watch before each step so that no change is missed.
-func Reconcile(ctx context.Context, pause time.Duration, watch func() (changed func(context.Context) error), step func(context.Context) (time.Duration, error)) error {
+func Reconcile(
+	ctx context.Context, pause time.Duration, watch func() (changed func(context.Context) error),
+	step func(context.Context) (time.Duration, error),
+) error {
 	for {
 		changed := watch()
 		wait, err := step(ctx)

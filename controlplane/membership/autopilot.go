@@ -92,7 +92,9 @@ func (a *Autopilot) knownMembers() []consensus.KnownMember {
 // Raft port is reachable still votes and is left to the operator.
 func (a *Autopilot) removeDead(ctx context.Context, id fleet.MemberID) error {
 	if other, ok := a.State.Read().Member(id); ok && a.Raft.probeRaft(ctx, other.Raft) == nil {
-		return fleet.NewError(fleet.ErrConflict, "member", "the API of member %s at %s has been unreachable for %s, but its Raft port is reachable: inspect the member or remove it manually", id, other.API, a.DeadAfter)
+		return fleet.NewError(fleet.ErrConflict, "member",
+			"the API of member %s at %s has been unreachable for %s, but its Raft port is reachable: inspect the "+
+				"member or remove it manually", id, other.API, a.DeadAfter)
 	}
 	a.Logger.WarnContext(ctx, "removing dead member", "member", id, "unreachable_for", a.DeadAfter)
 	return a.Raft.Remove(ctx, id, func() error {

@@ -146,7 +146,9 @@ func (r *Raft) Admit(ctx context.Context, id fleet.MemberID, addr string, valida
 		}
 	}
 	if err := r.probeRaft(ctx, addr); err != nil {
-		return fleet.NewError(fleet.ErrConflict, "raft", "the Raft port of member %s at %s cannot be reached from leader %s: open the port between all members (%v)", id, addr, r.opts.Member, err)
+		return fleet.NewError(fleet.ErrConflict, "raft",
+			"the Raft port of member %s at %s cannot be reached from leader %s: open the port between all members (%v)",
+			id, addr, r.opts.Member, err)
 	}
 	return r.opts.Node.AddNonvoter(ctx, id, addr)
 }
@@ -191,11 +193,13 @@ func (r *Raft) Remove(ctx context.Context, id fleet.MemberID, retire func() erro
 		}
 	}
 	if len(unreachable) > 0 && 2*len(unreachable) >= remaining {
-		return fleet.NewError(fleet.ErrConflict, "member", "removing member %s would leave %d voters, and %s cannot be reached: start or remove the unreachable "+
-			"members first to avoid losing quorum", id, remaining, strings.Join(unreachable, ", "))
+		return fleet.NewError(fleet.ErrConflict, "member",
+			"removing member %s would leave %d voters, and %s cannot be reached: start or remove the unreachable "+
+				"members first to avoid losing quorum", id, remaining, strings.Join(unreachable, ", "))
 	}
 	if found && remaining == 0 {
-		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another voter before removing it", id)
+		return fleet.NewError(fleet.ErrConflict, "member",
+			"member %s is the last voter: add another voter before removing it", id)
 	}
 	if retire != nil {
 		if err := retire(); err != nil {
@@ -263,7 +267,9 @@ func (r *Raft) WatchLeader(ctx context.Context, health *observability.Health) er
 		}
 		var err error
 		if time.Since(last) > leaderlessTimeout {
-			err = fleet.NewError(fleet.ErrUnavailable, "leader", "no leader: a majority of the voters is down or unreachable on the Raft port; stale reads, DNS and polls are still served")
+			err = fleet.NewError(fleet.ErrUnavailable, "leader",
+				"no leader: a majority of the voters is down or unreachable on the Raft port; stale reads, DNS and "+
+					"polls are still served")
 		}
 		health.Set("leader", err)
 		select {

@@ -95,11 +95,13 @@ func (p *Peers) Stats(ctx context.Context, other fleet.Member) (apiv1.RaftStats,
 	}
 	res, err := p.transport.RoundTrip(req)
 	if err != nil {
-		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s is unreachable: %v", other.ID, other.API, err)
+		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s is unreachable: %v",
+			other.ID, other.API, err)
 	}
 	defer func() { _ = res.Body.Close() }() // read-only body
 	if res.StatusCode != http.StatusOK {
-		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s returned %s", other.ID, other.API, res.Status)
+		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s returned %s", other.ID,
+			other.API, res.Status)
 	}
 	if err := json.NewDecoder(io.LimitReader(res.Body, maxStatsBytes)).Decode(&s); err != nil {
 		return s, fleet.NewError(fleet.ErrUnavailable, "api", "invalid response from member %s: %v", other.ID, err)

@@ -54,7 +54,9 @@ func (a Audit) Inventory(ctx context.Context, id fleet.MemberID) (map[fleet.Dige
 }
 
 // Watermarks returns a page of a member's watermarks, one per node boot.
-func (p *Peers) Watermarks(ctx context.Context, id fleet.MemberID, after events.BootWatermark) ([]events.BootWatermark, error) {
+func (p *Peers) Watermarks(
+	ctx context.Context, id fleet.MemberID, after events.BootWatermark,
+) ([]events.BootWatermark, error) {
 	var page apiv1.Page[events.BootWatermark]
 	err := p.call(id, func(c client.Internal) error { return c.ListEventWatermarks(ctx, after.Node, after.Boot, &page) })
 	return page.Items, err

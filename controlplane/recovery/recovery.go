@@ -56,7 +56,9 @@ func (opts Options) nextIncarnation(known uint64) (uint64, error) {
 		return max(known+1, uint64(max(opts.Now.Unix(), 0))), nil
 	}
 	if opts.Incarnation <= known {
-		return 0, fleet.Invalid("incarnation", "incarnation %d is not greater than the current incarnation %d: use a higher number or omit it", opts.Incarnation, known)
+		return 0, fleet.Invalid("incarnation",
+			"incarnation %d is not greater than the current incarnation %d: use a higher number or omit it",
+			opts.Incarnation, known)
 	}
 	return opts.Incarnation, nil
 }
@@ -73,7 +75,9 @@ func (opts Options) buildCommand(s *state.Store, cmd command.IncarnationStart, p
 		if err != nil {
 			return nil, err
 		}
-		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, ManifestKeys: c.ManifestKeys, Time: opts.Now.UTC()}, key); err != nil {
+		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{
+			Cluster: c.ID, Number: cmd.Number, ManifestKeys: c.ManifestKeys, Time: opts.Now.UTC(),
+		}, key); err != nil {
 			return nil, err
 		}
 	}
@@ -131,12 +135,16 @@ func Recover(dir datadir.Dir, addr string, peers []consensus.Server, opts Option
 		return plan, fleet.Invalid("peers", "the peers must include this member: add %s=%s", self.ID, self.Address)
 	}
 	store := state.New()
-	_, err = consensus.Recover(consensus.Options{Dir: dir.RaftDir(), Member: dir.Member, FSM: fsm.New(store), Telemetry: observability.Discard()}, consensus.Recovery{
+	_, err = consensus.Recover(consensus.Options{
+		Dir: dir.RaftDir(), Member: dir.Member, FSM: fsm.New(store), Telemetry: observability.Discard(),
+	}, consensus.Recovery{
 		Servers: peers, Accept: checkResult,
 		Entry: func(r consensus.Recovered) ([]byte, error) {
 			v := store.Read()
 			if cluster, ok := v.Cluster(); !ok || cluster.ID != m.Cluster {
-				return nil, fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s belongs to cluster %q, but the identity belongs to cluster %s: the data directories of two clusters were mixed", dir.Root, cluster.ID, m.Cluster)
+				return nil, fleet.NewError(fleet.ErrConflict, "data_dir",
+					"the log in %s belongs to cluster %q, but the identity belongs to cluster %s: the data "+
+						"directories of two clusters were mixed", dir.Root, cluster.ID, m.Cluster)
 			}
 			cmd := command.IncarnationStart{Cause: fleet.IncarnationByRecovery}
 			plan = Plan{Member: dir.Member, Index: r.Index, Term: r.Term, Uncommitted: r.Uncommitted}
@@ -150,7 +158,9 @@ func Recover(dir datadir.Dir, addr string, peers []consensus.Server, opts Option
 				cmd.Members = append(cmd.Members, known)
 			}
 			if len(cmd.Members) != len(peers) {
-				return nil, fleet.Invalid("peers", "only %d of the %d peers are known members of cluster %s: add new members afterwards with 'controlplane join'", len(cmd.Members), len(peers), m.Cluster)
+				return nil, fleet.Invalid("peers",
+					"only %d of the %d peers are known members of cluster %s: add new members afterwards with 'controlplane join'",
+					len(cmd.Members), len(peers), m.Cluster)
 			}
 			return opts.buildCommand(store, cmd, &plan)
 		},
@@ -170,9 +180,12 @@ func Restore(dir datadir.Dir, self fleet.Member, loaded backup.Loaded, opts Opti
 	tok, text := api.NewToken(fleet.Token{Role: fleet.RoleOperator, Comment: "created by init from a snapshot"})
 	self.Join = join
 	cmd := command.IncarnationStart{
-		Cause: fleet.IncarnationByRestore, Snapshot: backup.Origin(loaded.Envelope), Members: []fleet.Member{self}, Token: tok,
+		Cause: fleet.IncarnationByRestore, Snapshot: backup.Origin(loaded.Envelope), Members: []fleet.Member{self},
+		Token: tok,
 	}
-	_, err = consensus.Recover(consensus.Options{Dir: dir.RaftDir(), Member: dir.Member, FSM: fsm.New(loaded.State), Telemetry: observability.Discard()}, consensus.Recovery{
+	_, err = consensus.Recover(consensus.Options{
+		Dir: dir.RaftDir(), Member: dir.Member, FSM: fsm.New(loaded.State), Telemetry: observability.Discard(),
+	}, consensus.Recovery{
 		Servers: []consensus.Server{{ID: dir.Member, Address: self.Raft, Suffrage: consensus.Voter}},
 		Loaded:  true, Index: loaded.Envelope.Index, Term: loaded.Envelope.Term, Accept: checkResult,
 		Entry: func(r consensus.Recovered) ([]byte, error) {

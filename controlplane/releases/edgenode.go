@@ -111,7 +111,8 @@ func (e *Edgenode) deployedBinaries() (map[string]string, error) {
 // Inspect evaluates a request against all rules, including managed rules, with the edgenode binary.
 func (e *Edgenode) Inspect(ctx context.Context, c sample.Case) (out sample.Result, err error) {
 	if e.opts.Path == "" {
-		return out, fleet.NewError(fleet.ErrUnavailable, "edgenode", "evaluating managed rules requires the edgenode setting on this member: set it or run 'edgenode explain' on a node")
+		return out, fleet.NewError(fleet.ErrUnavailable, "edgenode",
+			"evaluating managed rules requires the edgenode setting on this member: set it or run 'edgenode explain' on a node")
 	}
 	in, err := json.Marshal(c)
 	if err != nil {
@@ -141,7 +142,8 @@ func (e *Edgenode) run(ctx context.Context, binary string, stdin []byte, files [
 	}
 	var out, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, binary, args...)
-	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = []string{"TMPDIR=" + sandboxTempDir}, bytes.NewReader(stdin), &out, &stderr, time.Second
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = []string{"TMPDIR=" + sandboxTempDir},
+		bytes.NewReader(stdin), &out, &stderr, time.Second
 	err := startConfined(cmd, files...)
 	if err == nil {
 		err = cmd.Wait()
@@ -153,7 +155,8 @@ func (e *Edgenode) run(ctx context.Context, binary string, stdin []byte, files [
 		return nil, timeoutErr
 	case exited:
 		text := strings.TrimSpace(stderr.String())
-		return nil, fleet.Invalid("content", "edgenode rejected the input: %s", strings.ToValidUTF8(text[:min(len(text), maxEdgenodeStderr)], ""))
+		return nil, fleet.Invalid("content", "edgenode rejected the input: %s",
+			strings.ToValidUTF8(text[:min(len(text), maxEdgenodeStderr)], ""))
 	}
 	return nil, fmt.Errorf("run %s: %w", binary, err)
 }

@@ -39,14 +39,20 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 		if err := p.Put(d, func(w io.Writer) error { _, err := io.WriteString(w, script); return err }); err != nil {
 			t.Fatal(err)
 		}
-		manifest, err := json.Marshal(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: fleet.Content{Digest: d}}}})
+		manifest, err := json.Marshal(fleet.NodeRelease{
+			Version:  version,
+			Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: fleet.Content{Digest: d}}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		published.Repository.Descriptors[version] = manifest
 		tx := s.Write()
 		tx.PutNodeReleases(published)
-		tx.PutNode(fleet.Node{ID: fleet.NodeID("n" + version), Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: version}}})
+		tx.PutNode(fleet.Node{
+			ID:       fleet.NodeID("n" + version),
+			Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: version}},
+		})
 		tx.Commit()
 	}
 	check := func() error {
@@ -61,7 +67,8 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 		t.Skipf("Landlock is unavailable: %v", err)
 	}
 	release("1.1.0", "#!/bin/sh\ncat "+secret+" >&2 && exit 0\nexit 1\n")
-	if err := check(); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "deployed release 1.1.0") || strings.Contains(err.Error(), "secret") {
+	if err := check(); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "deployed release 1.1.0") ||
+		strings.Contains(err.Error(), "secret") {
 		t.Errorf("CheckRuleset() = %v, want the sandbox to deny access to the member's files", err)
 	}
 }

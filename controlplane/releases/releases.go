@@ -62,15 +62,19 @@ func (s *Store) Check() []fleet.Check {
 	l, err := p.Repository.Check(now)
 	switch {
 	case err != nil:
-		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("nodes reject new releases: %v; run 'fleetctl release key rotate' and have the list signed", err)
+		c.State, c.Detail = fleet.CheckFail,
+			fmt.Sprintf("nodes reject new releases: %v; run 'fleetctl release key rotate' and have the list signed", err)
 	case p.Online.NeedsRenewal(now.Add(-release.RenewAfter)):
-		c.State, c.Detail = fleet.CheckWarn, "the online release signatures are not being renewed, so nodes will soon reject new releases: see "+
-			"the leader's log and 'fleetctl release key online'"
+		c.State, c.Detail = fleet.CheckWarn,
+			"the online release signatures are not being renewed, so nodes will soon reject new releases: see "+
+				"the leader's log and 'fleetctl release key online'"
 	case l.Expires.Sub(now) < releaseExpiryWarning:
-		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the release list expires at %s, after which nodes reject new releases: run 'fleetctl release key "+
-			"rotate' and have the list signed", l.Expires.Format(time.DateOnly))
+		c.State, c.Detail = fleet.CheckWarn,
+			fmt.Sprintf("the release list expires at %s, after which nodes reject new releases: run 'fleetctl release key "+
+				"rotate' and have the list signed", l.Expires.Format(time.DateOnly))
 	default:
-		c.Detail = fmt.Sprintf("%d releases listed, valid until %s", len(l.Releases)+len(l.Rules), l.Expires.Format(time.DateOnly))
+		c.Detail = fmt.Sprintf("%d releases listed, valid until %s", len(l.Releases)+len(l.Rules),
+			l.Expires.Format(time.DateOnly))
 	}
 	return []fleet.Check{c}
 }
@@ -102,7 +106,8 @@ func (s *Store) inventory(ctx context.Context, id fleet.MemberID) (func(fleet.Di
 
 // fetchFile downloads a release file from the first other member that stores it.
 func (s *Store) fetchFile(ctx context.Context, d fleet.Digest, w io.Writer) error {
-	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "no reachable member stores the file %s: upload it again with 'fleetctl release publish'", d.Short()))
+	err := error(fleet.NewError(fleet.ErrNotFound, "digest",
+		"no reachable member stores the file %s: upload it again with 'fleetctl release publish'", d.Short()))
 	for _, other := range s.opts.State.Read().Members() {
 		if other.ID == s.opts.Member {
 			continue

@@ -72,9 +72,13 @@ func ProbeSandbox() fleet.Check {
 	switch {
 	case err != nil:
 		return fleet.Check{State: fleet.CheckWarn, Detail: fmt.Sprintf("cannot confine edgenode binaries, which would have access to the member's keys (Landlock: %v): "+
-			"use Linux 5.13 or later with Landlock enabled, and allow landlock_create_ruleset, landlock_add_rule and landlock_restrict_self in the unit's SystemCallFilter", err)}
+			"use Linux 5.13 or later with Landlock enabled, and allow landlock_create_ruleset, landlock_add_rule and "+
+			"landlock_restrict_self in the unit's SystemCallFilter", err)}
 	case abi < landlockNetworkABI:
-		return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access; restricting TCP needs Linux 6.7", abi)}
+		return fleet.Check{
+			State:  fleet.CheckOK,
+			Detail: fmt.Sprintf("Landlock ABI %d restricts file access; restricting TCP needs Linux 6.7", abi),
+		}
 	}
 	return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access and TCP", abi)}
 }

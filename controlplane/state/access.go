@@ -62,7 +62,8 @@ func (v *View) RolesOf(tenant fleet.TenantID) []fleet.CustomRole {
 	if tenant != "" {
 		return list[fleet.CustomRole](v, Roles, indexTenant, string(tenant))
 	}
-	return slices.DeleteFunc(list[fleet.CustomRole](v, Roles, indexID), func(r fleet.CustomRole) bool { return r.Tenant != "" })
+	return slices.DeleteFunc(list[fleet.CustomRole](v, Roles, indexID),
+		func(r fleet.CustomRole) bool { return r.Tenant != "" })
 }
 
 // TokensOf lists a user's tokens.

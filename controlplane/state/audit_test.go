@@ -60,7 +60,8 @@ func TestAudit_Segments(t *testing.T) {
 	tx.DeleteAuditCheckpoints(650)
 	tx.Commit()
 	v = s.Read()
-	if v.AuditFirst() != 301 || v.AuditHead().Seq != 700 || len(v.AuditCheckpoints()) != 0 || len(slices.Collect(v.AuditFrom("acme", 1))) != 200 {
+	if v.AuditFirst() != 301 || v.AuditHead().Seq != 700 || len(v.AuditCheckpoints()) != 0 ||
+		len(slices.Collect(v.AuditFrom("acme", 1))) != 200 {
 		t.Error(v.AuditFirst(), v.AuditHead(), v.AuditCheckpoints())
 	}
 	if _, ok := v.AuditEntry(300); ok {

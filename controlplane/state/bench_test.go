@@ -19,10 +19,23 @@ func BenchmarkSnapshot(b *testing.B) {
 	for i := range objects / 4 {
 		tenant := fleet.TenantID(fmt.Sprintf("t%d", i%1000))
 		name := fleet.HostName(fmt.Sprintf("h%d.example.com", i))
-		tx.PutHost(fleet.Host{Name: name, Tenant: tenant, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}, Meta: fleet.Meta{Revision: 7, CreatedAt: noon, UpdatedAt: noon}})
+		tx.PutHost(fleet.Host{
+			Name: name, Tenant: tenant,
+			Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+			Meta: fleet.Meta{Revision: 7, CreatedAt: noon, UpdatedAt: noon},
+		})
 		tx.PutLabel(fleet.Label{Label: fmt.Sprintf("l%d", i), Host: name})
-		tx.PutRule(fleet.Rule{ID: fleet.RuleID(fmt.Sprintf("r%d", i)), Tenant: tenant, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "attack", AttackType: fleet.AttackCustom}, Meta: fleet.Meta{Revision: 7, CreatedAt: noon, UpdatedAt: noon}})
-		e, err := fleet.AuditEntry{Seq: uint64(i) + 1, Time: noon, Operation: "host_put", Object: "host/" + string(name), Tenant: tenant, After: []byte(`{"name":"` + string(name) + `","spec":{"mode":"block","origins":[{"url":"https://203.0.113.1"}]}}`)}.Chain(prev)
+		tx.PutRule(fleet.Rule{
+			ID: fleet.RuleID(fmt.Sprintf("r%d", i)), Tenant: tenant,
+			Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "attack", AttackType: fleet.AttackCustom},
+			Meta: fleet.Meta{Revision: 7, CreatedAt: noon, UpdatedAt: noon},
+		})
+		e, err := fleet.AuditEntry{
+			Seq: uint64(i) + 1, Time: noon, Operation: "host_put", Object: "host/" + string(name),
+			Tenant: tenant,
+			After: []byte(`{"name":"` + string(name) +
+				`","spec":{"mode":"block","origins":[{"url":"https://203.0.113.1"}]}}`),
+		}.Chain(prev)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -41,7 +41,9 @@ func (expiryIndex) FromArgs(args ...any) ([]byte, error) {
 // CertificatesByExpiry lists up to limit certificates in order of expiry. The page starts after the cursor (after,
 // host), which has a resolution of one second. Certificates that expire at or after until are excluded unless until is
 // zero. The empty tenant selects all tenants.
-func (v *View) CertificatesByExpiry(tenant fleet.TenantID, after time.Time, host fleet.HostName, until time.Time, limit int) []fleet.Certificate {
+func (v *View) CertificatesByExpiry(
+	tenant fleet.TenantID, after time.Time, host fleet.HostName, until time.Time, limit int,
+) []fleet.Certificate {
 	var out []fleet.Certificate
 	for c := range rows[fleet.CertificateRecord](v.txn.LowerBound(string(Certificates), indexExpiry, after, string(host))) {
 		if c.Host == host && c.NotAfter.Unix() == after.Unix() || tenant != "" && c.Tenant != tenant {

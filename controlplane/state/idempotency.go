@@ -20,12 +20,14 @@ func (v *View) Idempotency(caller, key string) (fleet.IdempotencyRecord, bool) {
 
 // OldestIdempotency returns a caller's oldest idempotency record.
 func (v *View) OldestIdempotency(caller string) (fleet.IdempotencyRecord, bool) {
-	return firstOfCaller(caller, rows[fleet.IdempotencyRecord](v.txn.LowerBound(string(IdempotencyKeys), indexCaller, caller, uint64(0))))
+	return firstOfCaller(caller,
+		rows[fleet.IdempotencyRecord](v.txn.LowerBound(string(IdempotencyKeys), indexCaller, caller, uint64(0))))
 }
 
 // NewestIdempotency returns a caller's newest idempotency record.
 func (v *View) NewestIdempotency(caller string) (fleet.IdempotencyRecord, bool) {
-	return firstOfCaller(caller, rows[fleet.IdempotencyRecord](v.txn.ReverseLowerBound(string(IdempotencyKeys), indexCaller, caller, uint64(math.MaxUint64))))
+	return firstOfCaller(caller, rows[fleet.IdempotencyRecord](v.txn.ReverseLowerBound(string(IdempotencyKeys),
+		indexCaller, caller, uint64(math.MaxUint64))))
 }
 
 func firstOfCaller(caller string, rows func(func(fleet.IdempotencyRecord) bool)) (first fleet.IdempotencyRecord, ok bool) {

@@ -16,7 +16,9 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 		return fleet.ManagedBundle{}, false
 	}
 	rules := g.Rules()
-	b := fleet.ManagedBundle{Release: p.DeployableRules(rules.Release), Metadata: p.Metadata, Withdrawn: slices.Sorted(maps.Keys(p.Withdrawals))}
+	b := fleet.ManagedBundle{
+		Release: p.DeployableRules(rules.Release), Metadata: p.Metadata, Withdrawn: slices.Sorted(maps.Keys(p.Withdrawals)),
+	}
 	if t := rules.Canary; t != nil && (t.Release == "" || p.DeployableRules(t.Release) != nil) {
 		b.Nodes, b.Canary = t.Nodes, p.DeployableRules(t.Release)
 	}

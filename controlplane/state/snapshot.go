@@ -146,10 +146,12 @@ func readSnapshot(tx *Tx, r *bufio.Reader) error {
 		}
 		switch {
 		case n == 1 && l.Format != snapshotFormat:
-			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has format %d; this version reads %d", l.Format, snapshotFormat)
+			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has format %d; this version reads %d",
+				l.Format, snapshotFormat)
 		case l.SHA256 != "":
 			if got := hex.EncodeToString(sum.Sum(nil)); got != l.SHA256 || count != l.Rows {
-				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has %d rows with checksum %s, but its trailer has %d and %s", count, got, l.Rows, l.SHA256)
+				return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+					"snapshot has %d rows with checksum %s, but its trailer has %d and %s", count, got, l.Rows, l.SHA256)
 			}
 			if _, err := r.ReadByte(); !errors.Is(err, io.EOF) {
 				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has data after the trailer in line %d", n)
@@ -158,7 +160,9 @@ func readSnapshot(tx *Tx, r *bufio.Reader) error {
 		case l.Table != "":
 			i := slices.IndexFunc(descriptors, func(d descriptor) bool { return d.name == l.Table })
 			if i < 0 {
-				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot line %d has the unknown table %q; this member is older than the cluster: upgrade it", n, l.Table)
+				return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+					"snapshot line %d has the unknown table %q; this member is older than the cluster: upgrade it", n,
+					l.Table)
 			}
 			if err := loadRow(tx, descriptors[i], d, l.Row); err != nil {
 				return fmt.Errorf("%w: snapshot line %d: %w", fleet.ErrCorrupt, n, err)

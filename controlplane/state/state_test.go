@@ -37,52 +37,97 @@ func populatedStore(t *testing.T) *state.Store {
 	tx := s.Write()
 	tx.SetIndex(77)
 	tx.PutCluster(fleet.ClusterRecord{
-		Cluster: fleet.Cluster{ID: "c1", Incarnation: 2, Zone: "edge.example.net", MemberCA: "pem\n", ManifestKeys: [][]byte{{1, 2}}, Meta: meta(1)},
+		Cluster: fleet.Cluster{
+			ID: "c1", Incarnation: 2, Zone: "edge.example.net", MemberCA: "pem\n", ManifestKeys: [][]byte{{1, 2}},
+			Meta: meta(1),
+		},
 		Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: sealed("a"), fleet.SecretNodeCA: sealed("b")},
 	})
 	tx.PutMember(fleet.Member{ID: "m1", Raft: "127.0.0.1:1", Meta: meta(2)})
 	tx.PutGroup(fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}, Meta: meta(3)})
-	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Name: "Acme <&>", Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}, Meta: meta(4)})
+	tx.PutTenant(fleet.Tenant{
+		ID: "acme", Spec: fleet.TenantSpec{
+			Name: "Acme <&>", Form: fleet.SecurityEdge, Group: "default",
+			AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+		}, Meta: meta(4),
+	})
 	tx.PutTenant(fleet.Tenant{ID: "beta", Meta: meta(4)})
-	tx.PutToken(fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator, Meta: meta(5)}, Hash: []byte("hash")})
+	tx.PutToken(fleet.TokenRecord{
+		Token: fleet.Token{ID: "op", Role: fleet.RoleOperator, Meta: meta(5)}, Hash: []byte("hash"),
+	})
 	tx.PutToken(fleet.TokenRecord{Token: fleet.Token{ID: "ta", Role: fleet.RoleTenant, Tenant: "acme"}})
 	for i, h := range []string{"a.example.com", "b.example.com", "c.b.example.com"} {
-		tx.PutHost(fleet.Host{Name: fleet.HostName(h), Tenant: []fleet.TenantID{"acme", "beta", "acme"}[i], Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}, Mode: fleet.ModeBlock}, Meta: meta(6)})
+		tx.PutHost(fleet.Host{
+			Name: fleet.HostName(h), Tenant: []fleet.TenantID{"acme", "beta", "acme"}[i],
+			Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}, Mode: fleet.ModeBlock}, Meta: meta(6),
+		})
 		tx.PutLabel(fleet.Label{Label: fmt.Sprint("l", i), Host: fleet.HostName(h)})
 	}
-	tx.PutRule(fleet.Rule{ID: "r1", Tenant: "acme", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Point: fleet.Point{{"post"}, {"hash", "x"}}, Pattern: "<a>"}, Meta: meta(7)})
+	tx.PutRule(fleet.Rule{
+		ID: "r1", Tenant: "acme",
+		Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Point: fleet.Point{{"post"}, {"hash", "x"}}, Pattern: "<a>"},
+		Meta: meta(7),
+	})
 	tx.PutRule(fleet.Rule{ID: "r2", Tenant: "beta"})
-	tx.PutJoinToken(fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: "j1", Kind: fleet.JoinNode, ExpiresAt: noon}, Hash: []byte("h")})
+	tx.PutJoinToken(fleet.JoinTokenRecord{
+		JoinToken: fleet.JoinToken{ID: "j1", Kind: fleet.JoinNode, ExpiresAt: noon}, Hash: []byte("h"),
+	})
 	tx.PutNode(fleet.Node{
-		ID: "n1", Spec: fleet.NodeSpec{Group: "default", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}}, Identity: fleet.NodeIdentity{HPKE: []byte{1}},
-		Observed: fleet.NodeObserved{Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "r", AppliedAt: noon}}}, Meta: meta(8),
+		ID: "n1", Spec: fleet.NodeSpec{Group: "default", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}},
+		Identity: fleet.NodeIdentity{HPKE: []byte{1}},
+		Observed: fleet.NodeObserved{
+			Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "r", AppliedAt: noon}},
+		}, Meta: meta(8),
 	})
 	tx.PutNode(fleet.Node{ID: "n2", Spec: fleet.NodeSpec{Group: "default"}, Identity: fleet.NodeIdentity{RevokedAt: noon}})
-	tx.PutManifest(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x"})
+	tx.PutManifest(fleet.GroupManifest{
+		Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x",
+	})
 	tx.PutManifest(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestCerts})
-	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "a.example.com", Tenant: "acme", Token: "t1", Response: "r"})
+	tx.PutChallenge(fleet.Challenge{
+		Type: fleet.ChallengeDNS01, Host: "a.example.com", Tenant: "acme", Token: "t1", Response: "r",
+	})
 	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "b.example.com", Tenant: "beta", Token: "t1"})
-	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example.com", Tenant: "acme", State: fleet.OrderQueued}, Key: sealed("k"), CSR: []byte("csr"), SPKI: "spki"})
+	tx.PutOrder(fleet.OrderRecord{
+		Order: fleet.Order{ID: "o1", Host: "a.example.com", Tenant: "acme", State: fleet.OrderQueued}, Key: sealed("k"),
+		CSR: []byte("csr"), SPKI: "spki",
+	})
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o2", Host: "b.example.com"}})
-	tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example.com", Generation: 1, NotAfter: noon}, Key: sealed("k")})
+	tx.PutCertificate(fleet.CertificateRecord{
+		Certificate: fleet.Certificate{Host: "a.example.com", Generation: 1, NotAfter: noon}, Key: sealed("k"),
+	})
 	for i := range uint64(3) {
-		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestDigest: "r", Response: []byte(`{"a":"\u003c"}`), ResponseDigest: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
+		tx.PutIdempotency(fleet.IdempotencyRecord{
+			Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestDigest: "r", Response: []byte(`{"a":"\u003c"}`),
+			ResponseDigest: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i,
+		})
 	}
-	tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
+	tx.PutIdempotency(fleet.IdempotencyRecord{
+		Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1,
+	})
 	tx.PutEntry(fleet.Entry{Key: "acme/a", Value: []byte("v"), UpdatedAt: noon})
 	tx.PutEntry(fleet.Entry{Key: "acme/a/b"})
 	tx.PutEntry(fleet.Entry{Key: "acme/ab"})
-	tx.PutOrigins(fleet.HostOrigins{Host: "a.example.com", Tenant: "acme", Services: []fleet.ResolvedOrigin{{URL: "consul://web", Instances: []fleet.Origin{{URL: "http://203.0.113.7:80"}}}}})
+	tx.PutOrigins(fleet.HostOrigins{
+		Host: "a.example.com", Tenant: "acme",
+		Services: []fleet.ResolvedOrigin{{URL: "consul://web", Instances: []fleet.Origin{{URL: "http://203.0.113.7:80"}}}},
+	})
 	prev := fleet.AuditGenesis
 	for i := range uint64(700) {
-		e, err := fleet.AuditEntry{Seq: i + 1, Time: noon, Operation: "host_put", Tenant: []fleet.TenantID{"acme", "beta"}[i%2], After: []byte(`{"a":"\u003c"}`)}.Chain(prev)
+		e, err := fleet.AuditEntry{
+			Seq: i + 1, Time: noon, Operation: "host_put", Tenant: []fleet.TenantID{"acme", "beta"}[i%2],
+			After: []byte(`{"a":"\u003c"}`),
+		}.Chain(prev)
 		if err != nil {
 			t.Fatal(err)
 		}
 		tx.PutAudit(e)
 		prev = e.Hash
 	}
-	tx.PutAuditSegment(fleet.AuditSegment{From: 1, To: 300, Hash: "h", Digest: "sha256:x", Checkpoint: fleet.AuditCheckpoint{Seq: 300, Signature: []byte("s"), Time: noon}})
+	tx.PutAuditSegment(fleet.AuditSegment{
+		From: 1, To: 300, Hash: "h", Digest: "sha256:x",
+		Checkpoint: fleet.AuditCheckpoint{Seq: 300, Signature: []byte("s"), Time: noon},
+	})
 	tx.PutAuditSegment(fleet.AuditSegment{From: 301, To: 600})
 	tx.PutAuditCheckpoint(fleet.AuditCheckpoint{From: 601, Seq: 650, Time: noon})
 	tx.Commit()
@@ -118,10 +163,14 @@ func tables(v *state.View) map[state.Table]any {
 	}
 	j, _ := v.JoinToken("j1")
 	return map[state.Table]any{
-		state.Applied: v.Index(), state.Clusters: c, state.Members: v.Members(), state.Groups: v.Groups(), state.Tenants: v.Tenants(),
-		state.Tokens: v.TokensAfter("", "", 100), state.Hosts: slices.Collect(v.Hosts()), state.Labels: labels, state.Rules: append(v.RulesOf("acme"), v.RulesOf("beta")...),
-		state.JoinTokens: j, state.Nodes: v.Nodes(), state.Manifests: v.Manifests(), state.Challenges: v.Challenges(), state.Orders: v.Orders(),
-		state.Certificates: slices.Collect(v.Certificates()), state.Entries: v.EntriesBelow(""), state.Audit: v.AuditAfter("", 0, 1000),
+		state.Applied: v.Index(), state.Clusters: c, state.Members: v.Members(), state.Groups: v.Groups(),
+		state.Tenants: v.Tenants(),
+		state.Tokens:  v.TokensAfter("", "", 100), state.Hosts: slices.Collect(v.Hosts()), state.Labels: labels,
+		state.Rules:      append(v.RulesOf("acme"), v.RulesOf("beta")...),
+		state.JoinTokens: j, state.Nodes: v.Nodes(), state.Manifests: v.Manifests(), state.Challenges: v.Challenges(),
+		state.Orders:       v.Orders(),
+		state.Certificates: slices.Collect(v.Certificates()), state.Entries: v.EntriesBelow(""),
+		state.Audit:         v.AuditAfter("", 0, 1000),
 		state.Origins:       v.AllOrigins(),
 		state.AuditSegments: slices.Collect(v.AuditSegments(0)), state.AuditCheckpoints: v.AuditCheckpoints(),
 	}
@@ -189,13 +238,15 @@ func TestTx_CascadingDeletes(t *testing.T) {
 	tx.DeleteMember("never there")
 	tx.Commit()
 	v := s.Read()
-	if len(v.Challenges()) != 1 || len(v.OrdersOf("a.example.com")) != 0 || len(v.Orders()) != 1 || len(slices.Collect(v.Certificates())) != 0 {
+	if len(v.Challenges()) != 1 || len(v.OrdersOf("a.example.com")) != 0 || len(v.Orders()) != 1 ||
+		len(slices.Collect(v.Certificates())) != 0 {
 		t.Error("host deletion did not cascade:", v.Challenges(), v.Orders(), slices.Collect(v.Certificates()))
 	}
 	if _, ok := v.Label("l0"); !ok {
 		t.Error("label was deleted with its host")
 	}
-	if ts := v.TokensAfter("", "", 10); len(ts) != 1 || ts[0].ID != "op" || len(v.RulesOf("acme")) != 0 || len(v.RulesOf("beta")) != 1 {
+	if ts := v.TokensAfter("", "", 10); len(ts) != 1 || ts[0].ID != "op" || len(v.RulesOf("acme")) != 0 ||
+		len(v.RulesOf("beta")) != 1 {
 		t.Error("tenant deletion did not cascade:", ts)
 	}
 	if es := v.EntriesBelow("acme/"); len(es) != 1 || es[0].Key != "acme/ab" {
@@ -265,7 +316,9 @@ func TestView_HostIndexes(t *testing.T) {
 		return s.Read()
 	}
 	v := write(func(tx *state.Tx) {
-		for _, n := range []fleet.HostName{"shop.example", "a.shop.example", "b.a.shop.example", "ashop.example", "shop.example.org", "example"} {
+		for _, n := range []fleet.HostName{
+			"shop.example", "a.shop.example", "b.a.shop.example", "ashop.example", "shop.example.org", "example",
+		} {
 			tx.PutHost(host(n, "https://203.0.113.1"))
 		}
 		tx.PutHost(host("svc.example", "consul://web"))
@@ -279,12 +332,14 @@ func TestView_HostIndexes(t *testing.T) {
 		for _, h := range got {
 			names = append(names, h.Name)
 		}
-		if diff := cmp.Diff(want, names, cmpopts.EquateEmpty(), cmpopts.SortSlices(func(a, b fleet.HostName) bool { return a < b })); diff != "" {
+		if diff := cmp.Diff(want, names, cmpopts.EquateEmpty(),
+			cmpopts.SortSlices(func(a, b fleet.HostName) bool { return a < b })); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
 	check("below shop.example", slices.Collect(v.HostsBelow("shop.example")), "a.shop.example", "b.a.shop.example")
-	check("below example", slices.Collect(v.HostsBelow("example")), "shop.example", "a.shop.example", "b.a.shop.example", "ashop.example", "svc.example", "eu.example")
+	check("below example", slices.Collect(v.HostsBelow("example")), "shop.example", "a.shop.example",
+		"b.a.shop.example", "ashop.example", "svc.example", "eu.example")
 	check("in regions", v.HostsInRegions(), "eu.example")
 	check("with a service", v.HostsWithServices(), "svc.example")
 	v = write(func(tx *state.Tx) {

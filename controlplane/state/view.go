@@ -141,7 +141,8 @@ func (v *View) TenantsOf(g fleet.GroupName) iter.Seq[fleet.Tenant] {
 
 // TenantsAfter lists up to limit tenants whose IDs follow cursor.
 func (v *View) TenantsAfter(cursor string, limit int) []fleet.Tenant {
-	return page(v, Tenants, cursor, limit, func(t fleet.Tenant) string { return string(t.ID) }, func(fleet.Tenant) bool { return true })
+	return page(v, Tenants, cursor, limit, func(t fleet.Tenant) string { return string(t.ID) },
+		func(fleet.Tenant) bool { return true })
 }
 
 // Token returns an API token.
@@ -151,10 +152,13 @@ func (v *View) Token(id fleet.TokenID) (fleet.TokenRecord, bool) {
 
 // TokensAfter lists up to limit tokens whose IDs follow cursor and that satisfy the optional keep filter. The empty
 // tenant selects all tenants.
-func (v *View) TokensAfter(tenant fleet.TenantID, cursor string, limit int, keep ...func(fleet.Token) bool) []fleet.TokenRecord {
-	return page(v, Tokens, cursor, limit, func(t fleet.TokenRecord) string { return string(t.ID) }, func(t fleet.TokenRecord) bool {
-		return (tenant == "" || t.Tenant == tenant) && (len(keep) == 0 || keep[0](t.Token))
-	})
+func (v *View) TokensAfter(
+	tenant fleet.TenantID, cursor string, limit int, keep ...func(fleet.Token) bool,
+) []fleet.TokenRecord {
+	return page(v, Tokens, cursor, limit, func(t fleet.TokenRecord) string { return string(t.ID) },
+		func(t fleet.TokenRecord) bool {
+			return (tenant == "" || t.Tenant == tenant) && (len(keep) == 0 || keep[0](t.Token))
+		})
 }
 
 // Host returns a host.
@@ -239,7 +243,8 @@ func (v *View) NodesOf(g fleet.GroupName) []fleet.Node {
 
 // NodesAfter lists up to limit nodes whose IDs follow cursor.
 func (v *View) NodesAfter(cursor string, limit int) []fleet.Node {
-	return page(v, Nodes, cursor, limit, func(n fleet.Node) string { return string(n.ID) }, func(fleet.Node) bool { return true })
+	return page(v, Nodes, cursor, limit, func(n fleet.Node) string { return string(n.ID) },
+		func(fleet.Node) bool { return true })
 }
 
 // Manifest returns a group's manifest of one kind.

@@ -36,7 +36,9 @@ func TestStore_ChangedAt(t *testing.T) {
 			}
 		}
 	}
-	check("after changes", s, map[state.Table]uint64{state.Tenants: 12, state.Groups: 11, state.Rules: 12, state.Nodes: 0, state.Applied: 12})
+	check("after changes", s, map[state.Table]uint64{
+		state.Tenants: 12, state.Groups: 11, state.Rules: 12, state.Nodes: 0, state.Applied: 12,
+	})
 	if got := s.ChangedAt(state.Groups, state.Nodes, state.Tenants); got != 12 {
 		t.Errorf("ChangedAt of three tables = %d, want 12", got)
 	}
@@ -67,9 +69,20 @@ func TestHostFeed(t *testing.T) {
 			tx.PutHost(fleet.Host{Name: "b.example"})
 			tx.PutHost(fleet.Host{Name: "a.example"})
 		}, []fleet.HostName{"a.example", "b.example"}},
-		{"put order", func(tx *state.Tx) { tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example"}}) }, []fleet.HostName{"a.example"}},
-		{"put challenge", func(tx *state.Tx) { tx.PutChallenge(fleet.Challenge{Host: "b.example", Type: "dns-01", Token: "t"}) }, []fleet.HostName{"b.example"}},
-		{"delete challenge", func(tx *state.Tx) { tx.DeleteChallenge("b.example", "dns-01", "t") }, []fleet.HostName{"b.example"}},
+		{
+			"put order", func(tx *state.Tx) {
+				tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example"}})
+			}, []fleet.HostName{"a.example"},
+		},
+		{
+			"put challenge", func(tx *state.Tx) {
+				tx.PutChallenge(fleet.Challenge{Host: "b.example", Type: "dns-01", Token: "t"})
+			}, []fleet.HostName{"b.example"},
+		},
+		{
+			"delete challenge", func(tx *state.Tx) { tx.DeleteChallenge("b.example", "dns-01", "t") },
+			[]fleet.HostName{"b.example"},
+		},
 		{"put certificate", func(tx *state.Tx) {
 			tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example"}})
 		}, []fleet.HostName{"a.example"}},

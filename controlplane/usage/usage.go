@@ -132,7 +132,8 @@ func (s *Store) Endpoints(host fleet.HostName) (endpoints []fleet.EndpointUsage,
 			u.Parameters = append(u.Parameters, *p)
 		}
 		slices.SortFunc(u.Parameters, func(a, b fleet.ParameterUsage) int {
-			return cmp.Or(cmp.Compare(b.Requests(), a.Requests()), cmp.Compare(request.PointString(a.Point), request.PointString(b.Point)))
+			return cmp.Or(cmp.Compare(b.Requests(), a.Requests()),
+				cmp.Compare(request.PointString(a.Point), request.PointString(b.Point)))
 		})
 		endpoints = append(endpoints, u)
 	}

@@ -59,8 +59,13 @@ func (a *api) nodes(ctx context.Context) ([]apiv1.NodeView, error) {
 
 // addTenant creates a tenant that may use loopback origins and returns a token scoped to it.
 func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) {
-	in := apiv1.TenantCreate{ID: id, Name: "Demo shop", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) { return a.client.CreateTenant(ctx, in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
+	in := apiv1.TenantCreate{
+		ID: id, Name: "Demo shop", Form: fleet.SecurityEdge,
+		AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	}
+	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) {
+		return a.client.CreateTenant(ctx, in)
+	}); err != nil && !errors.Is(err, fleet.ErrConflict) {
 		return "", err
 	}
 	t, err := retryUnavailable(ctx, func() (apiv1.TokenCreated, error) {

@@ -31,7 +31,9 @@ func (f *Fleet) nodeConfig(i int) localfleet.NodeConfig {
 }
 
 func (f *Fleet) pebble() localfleet.PebbleConfig {
-	return localfleet.PebbleConfig{IP: f.layout.pebbleIP(), Dir: f.dir.join(caDir), Resolver: f.layout.customerDNS(), Verbose: true}
+	return localfleet.PebbleConfig{
+		IP: f.layout.pebbleIP(), Dir: f.dir.join(caDir), Resolver: f.layout.customerDNS(), Verbose: true,
+	}
 }
 
 // kekFile returns the path of member i's copy of the key-encryption key.

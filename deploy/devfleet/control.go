@@ -144,7 +144,9 @@ func (c Control) SetRecords(ctx context.Context, change DNSChange) error {
 }
 
 func (c Control) call(ctx context.Context, method, path string, in, out any) error {
-	errNotRunning := fleet.NewError(fleet.ErrNotFound, "dir", "no fleet is running in %s: start one with 'devfleet up --dir %s', or set --dir to the directory of a running fleet", c.Dir, c.Dir)
+	errNotRunning := fleet.NewError(fleet.ErrNotFound, "dir",
+		"no fleet is running in %s: start one with 'devfleet up --dir %s', or set --dir to the directory of a running fleet",
+		c.Dir, c.Dir)
 	dir, err := os.Open(c.Dir)
 	if err != nil {
 		return errNotRunning
@@ -203,7 +205,8 @@ func Logs(dir, name string) (*os.File, error) {
 	}
 	logs, _ := filepath.Glob(filepath.Join(dir, logDir, "*.log")) // a missing directory counts as no logs
 	if len(logs) == 0 {
-		return nil, fleet.NewError(fleet.ErrNotFound, "dir", "no fleet logs found in %s: set --dir to the fleet's directory", dir)
+		return nil, fleet.NewError(fleet.ErrNotFound, "dir",
+			"no fleet logs found in %s: set --dir to the fleet's directory", dir)
 	}
 	for i, l := range logs {
 		logs[i] = strings.TrimSuffix(filepath.Base(l), ".log")

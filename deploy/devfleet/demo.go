@@ -60,7 +60,10 @@ func (s *demo) steps() []step {
 	first := []step{
 		{"customer DNS, origin and ACME CA started", 20 * time.Second, s.startExternalServices, []string{"origin", "pebble"}},
 		{"leader elected", 30 * time.Second, s.bootstrapCluster, members[:1]},
-		{fmt.Sprintf("%d of %d members joined", s.layout.members, s.layout.members), 60 * time.Second, s.joinMembers, members},
+		{
+			fmt.Sprintf("%d of %d members joined", s.layout.members, s.layout.members), 60 * time.Second,
+			s.joinMembers, members,
+		},
 		{fmt.Sprintf("%d of %d nodes enrolled", s.layout.nodes, s.layout.nodes), 60 * time.Second, s.enrollNodes, all},
 		{"host added", 15 * time.Second, s.addHost, members},
 		{"customer DNS records created", 5 * time.Second, s.setRecords, nil},
@@ -158,7 +161,8 @@ func marker(kind string) string { return kind + "-" + strings.ToLower(rand.Text(
 
 // printNextSteps prints example commands for the running fleet.
 func (s *demo) printNextSteps() {
-	curl := fmt.Sprintf("curl --cacert %s --resolve %s:%d:%s https://%s:%d", s.acmeRootsFile(), demoHost, localfleet.PortHTTPS, s.layout.node(1), demoHost, localfleet.PortHTTPS)
+	curl := fmt.Sprintf("curl --cacert %s --resolve %s:%d:%s https://%s:%d", s.acmeRootsFile(), demoHost,
+		localfleet.PortHTTPS, s.layout.node(1), demoHost, localfleet.PortHTTPS)
 	s.printf(`
 The fleet is running. Press Ctrl-C to stop it. In another terminal, try:
 
@@ -171,8 +175,10 @@ The fleet is running. Press Ctrl-C to stop it. In another terminal, try:
   %s --dir %s status          # also: logs m1, dns list
   %s --dir %s kill m1         # then: start m1, pause n2, resume n2
   %s --dir %s release 1.0.1   # then: %s rollout start 1.0.1
-`, strings.Join(s.layout.allMembers(localfleet.PortAPI), ","), s.apiCAFile(), s.tokens.operator, demoTenant, s.binary("fleetctl"), curl, curl,
-		s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path, s.binary("fleetctl"))
+`, strings.Join(s.layout.allMembers(localfleet.PortAPI), ","), s.apiCAFile(), s.tokens.operator, demoTenant,
+		s.binary("fleetctl"), curl, curl,
+		s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path, s.binary("devfleet"), s.dir.path,
+		s.binary("fleetctl"))
 }
 
 // Ready is the content of the ready file. API (a URL) and DNS (host:port) refer to the first member. CACert and
@@ -214,15 +220,21 @@ func (s *demo) writeReadyFile() error {
 		return nil
 	}
 	r := Ready{
-		API: "https://" + localfleet.HostPort(s.layout.member(1), localfleet.PortAPI), Token: s.tokens.operator, Tenant: demoTenant, TenantToken: s.tokens.tenant,
-		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(), DNS: localfleet.HostPort(s.layout.member(1), localfleet.PortDNS), CustomerDNS: s.layout.customerDNS(),
+		API: "https://" + localfleet.HostPort(s.layout.member(1), localfleet.PortAPI), Token: s.tokens.operator,
+		Tenant: demoTenant, TenantToken: s.tokens.tenant,
+		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(),
+		DNS: localfleet.HostPort(s.layout.member(1), localfleet.PortDNS), CustomerDNS: s.layout.customerDNS(),
 		Zone: Zone, Host: demoHost, Origin: "http://" + s.layout.origin(),
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
-		r.Edges = append(r.Edges, ReadyEdge{nodeName(i), s.layout.node(i), localfleet.PortHTTPS, localfleet.PortHTTP, s.pid(nodeName(i))})
+		r.Edges = append(r.Edges, ReadyEdge{
+			nodeName(i), s.layout.node(i), localfleet.PortHTTPS, localfleet.PortHTTP, s.pid(nodeName(i)),
+		})
 	}
 	for i := 1; i <= s.layout.members; i++ {
-		r.Members = append(r.Members, ReadyMember{memberName(i), localfleet.HostPort(s.layout.member(i), localfleet.PortAPI), s.pid(memberName(i))})
+		r.Members = append(r.Members, ReadyMember{
+			memberName(i), localfleet.HostPort(s.layout.member(i), localfleet.PortAPI), s.pid(memberName(i)),
+		})
 	}
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {

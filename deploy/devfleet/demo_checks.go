@@ -30,7 +30,8 @@ func (s *demo) onEveryNode(ctx context.Context, check func(context.Context, *edg
 }
 
 func (s *demo) newEdgeClient(i int, noKeepAlive bool) *edgeClient {
-	return newEdgeClient(nodeName(i), localfleet.HostPort(s.layout.node(i), localfleet.PortHTTPS), string(demoHost), s.roots, noKeepAlive)
+	return newEdgeClient(nodeName(i), localfleet.HostPort(s.layout.node(i), localfleet.PortHTTPS), string(demoHost),
+		s.roots, noKeepAlive)
 }
 
 // checkHTTPS sends one verified request through each node. It does not retry, because the host is already reported as
@@ -64,7 +65,9 @@ func (s *demo) checkMonitoringMode(ctx context.Context) (string, error) {
 		return "", err
 	}
 	page := marker("monitored")
-	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusOK, attackPath(page)) }); err != nil {
+	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		return c.get(ctx, http.StatusOK, attackPath(page))
+	}); err != nil {
 		return "", err
 	}
 	_, e, err := s.waitForEvent(ctx, page)
@@ -72,7 +75,8 @@ func (s *demo) checkMonitoringMode(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if e.Status != fleet.Monitored || e.Type != fleet.AttackSQLi {
-		return "", fleet.NewError(fleet.ErrInvalid, "event", "event has type %s and status %s, want sqli and monitored", e.Type, e.Status)
+		return "", fleet.NewError(fleet.ErrInvalid, "event", "event has type %s and status %s, want sqli and monitored",
+			e.Type, e.Status)
 	}
 	return "", s.switchMode(ctx, fleet.ModeBlock, http.StatusForbidden)
 }
@@ -83,7 +87,9 @@ func (s *demo) switchMode(ctx context.Context, m fleet.Mode, status int) error {
 		return err
 	}
 	return s.waitFor(ctx, func(ctx context.Context) error {
-		return s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, status, attackPath("mode")) })
+		return s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+			return c.get(ctx, status, attackPath("mode"))
+		})
 	})
 }
 
@@ -117,7 +123,8 @@ func (s *demo) checkMasking(ctx context.Context) (string, error) {
 	form := url.Values{"user": {"admin' OR 1=1--"}, "password": {secrets[0]}}.Encode()
 	for _, c := range s.clients {
 		path := "/" + page + "?token=" + secrets[1]
-		if _, err := c.expect(ctx, http.StatusForbidden, http.MethodPost, path, "application/x-www-form-urlencoded", strings.NewReader(form)); err != nil {
+		if _, err := c.expect(ctx, http.StatusForbidden, http.MethodPost, path, "application/x-www-form-urlencoded",
+			strings.NewReader(form)); err != nil {
 			return "", err
 		}
 	}
@@ -127,7 +134,8 @@ func (s *demo) checkMasking(ctx context.Context) (string, error) {
 	}
 	points := strings.Join(e.MaskedPoints, " ")
 	if !strings.Contains(points, "password") || !strings.Contains(points, "token") {
-		return "", fleet.NewError(fleet.ErrInvalid, "masked_points", "event does not list password and token as masked: %q", e.MaskedPoints)
+		return "", fleet.NewError(fleet.ErrInvalid, "masked_points",
+			"event does not list password and token as masked: %q", e.MaskedPoints)
 	}
 	for i, secret := range secrets {
 		if strings.Contains(string(raw), secret) {
@@ -147,7 +155,8 @@ func (s *demo) scanFiles(ctx context.Context) (string, error) {
 			return "", err
 		}
 		if len(found) > 0 {
-			return "", fleet.NewError(fleet.ErrInvalid, "masking", "a request secret was written to %d files, including %s (%s)", len(found), found[0].path, found[0].encoding)
+			return "", fleet.NewError(fleet.ErrInvalid, "masking",
+				"a request secret was written to %d files, including %s (%s)", len(found), found[0].path, found[0].encoding)
 		}
 	}
 	found, read, err := scan(ctx, s.maskedPage, dirs...)
@@ -155,7 +164,8 @@ func (s *demo) scanFiles(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(found) == 0 {
-		return "", fleet.NewError(fleet.ErrInvalid, "masking", "scan is inconclusive: the event was not found in the %d bytes searched", read)
+		return "", fleet.NewError(fleet.ErrInvalid, "masking",
+			"scan is inconclusive: the event was not found in the %d bytes searched", read)
 	}
 	return fmt.Sprintf("%.1f MB scanned", float64(read)/(1<<20)), nil
 }
@@ -164,7 +174,9 @@ func (s *demo) scanFiles(ctx context.Context) (string, error) {
 func (s *demo) checkCustomRule(ctx context.Context) (string, error) {
 	word := marker("forbidden")
 	path := "/?say=" + word
-	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusOK, path) }); err != nil {
+	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		return c.get(ctx, http.StatusOK, path)
+	}); err != nil {
 		return "", err
 	}
 	before, err := s.tenant.rulesetStatus(ctx, demoTenant)
@@ -172,20 +184,26 @@ func (s *demo) checkCustomRule(ctx context.Context) (string, error) {
 		return "", err
 	}
 	start := time.Now()
-	if _, err := retryUnavailable(ctx, func() (any, error) { return nil, s.tenant.addRule(ctx, demoTenant, word, "devfleet") }); err != nil {
+	if _, err := retryUnavailable(ctx, func() (any, error) {
+		return nil, s.tenant.addRule(ctx, demoTenant, word, "devfleet")
+	}); err != nil {
 		return "", err
 	}
 	if err := s.waitFor(ctx, func(ctx context.Context) error {
 		r, err := s.tenant.rulesetStatus(ctx, demoTenant)
 		if err == nil && (r.Version.Compare(before.Version) <= 0 || r.Nodes != s.layout.nodes || r.Live != s.layout.nodes) {
-			err = fleet.NewError(fleet.ErrUnavailable, "ruleset", "version %v (before the rule: %v) is live on %d/%d nodes; waiting: %v", r.Version, before.Version, r.Live, r.Nodes, r.Waiting)
+			err = fleet.NewError(fleet.ErrUnavailable, "ruleset",
+				"version %v (before the rule: %v) is live on %d/%d nodes; waiting: %v", r.Version, before.Version,
+				r.Live, r.Nodes, r.Waiting)
 		}
 		return err
 	}); err != nil {
 		return "", err
 	}
 	note := fmt.Sprintf("live on %d/%d nodes after %.1fs", s.layout.nodes, s.layout.nodes, time.Since(start).Seconds())
-	return note, s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusForbidden, path) })
+	return note, s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		return c.get(ctx, http.StatusForbidden, path)
+	})
 }
 
 // streamTime is the minimum time for which traffic continues after the leader is killed.
@@ -274,7 +292,9 @@ func (s *demo) checkFailStatic(ctx context.Context) (string, error) {
 		return "", err
 	}
 	start := time.Now()
-	if err := s.waitFor(ctx, func(ctx context.Context) error { return s.clients[0].get(ctx, http.StatusOK, "/alone") }); err != nil {
+	if err := s.waitFor(ctx, func(ctx context.Context) error {
+		return s.clients[0].get(ctx, http.StatusOK, "/alone")
+	}); err != nil {
 		return "", err
 	}
 	note := fmt.Sprintf("n1 serving %.1fs after restart", time.Since(start).Seconds())

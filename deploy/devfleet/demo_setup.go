@@ -117,7 +117,10 @@ func (s *demo) joinMembers(ctx context.Context) (string, error) {
 
 // releaser returns the Releaser that signs this fleet's binary releases.
 func (f *Fleet) releaser() releaser.Releaser {
-	return releaser.Releaser{Dir: f.dir.join("releases"), Binaries: f.opts.Binaries, Addrs: f.layout.allMembers(localfleet.PortAPI), CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile()}
+	return releaser.Releaser{
+		Dir: f.dir.join("releases"), Binaries: f.opts.Binaries, Addrs: f.layout.allMembers(localfleet.PortAPI),
+		CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile(),
+	}
 }
 
 // enrollNodes starts each node with a join token and waits until all are serving.
@@ -161,7 +164,8 @@ func (s *demo) checkNodesUp(ctx context.Context) error {
 		}
 	}
 	if len(up) != s.layout.nodes {
-		return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serving; states: %s", len(up), s.layout.nodes, strings.Join(seen, ", "))
+		return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serving; states: %s", len(up),
+			s.layout.nodes, strings.Join(seen, ", "))
 	}
 	return nil
 }
@@ -183,7 +187,8 @@ func (s *demo) addHost(ctx context.Context) (string, error) {
 // setRecords creates the DNS records that the API returned for the new host.
 func (s *demo) setRecords(context.Context) (string, error) {
 	if len(s.records) != 2 {
-		return "", fleet.NewError(fleet.ErrInvalid, "records", "the API returned %d records, want one for validation and one for traffic: %v", len(s.records), s.records)
+		return "", fleet.NewError(fleet.ErrInvalid, "records",
+			"the API returned %d records, want one for validation and one for traffic: %v", len(s.records), s.records)
 	}
 	var note []string
 	for _, r := range s.records {
@@ -204,7 +209,8 @@ func (s *demo) waitForActiveHost(ctx context.Context) (string, error) {
 		}
 		o := h.Observed
 		if o.Status != fleet.StatusActive {
-			return fleet.NewError(fleet.ErrUnavailable, "host", "host is %s (%s); ownership: %s; certificate: %s; routing: %s",
+			return fleet.NewError(fleet.ErrUnavailable, "host",
+				"host is %s (%s); ownership: %s; certificate: %s; routing: %s",
 				o.Status, o.Phase, formatCondition(o.Ownership), formatCondition(o.Certificate), formatCondition(o.Routing))
 		}
 		return nil

@@ -53,7 +53,8 @@ func (c *edgeClient) close() { c.client.CloseIdleConnections() }
 
 // do sends one request and returns the status and the first 64 KiB of the response body.
 func (c *edgeClient) do(ctx context.Context, method, path, contentType string, body io.Reader) (int, string, error) {
-	req, err := http.NewRequestWithContext(ctx, method, "https://"+net.JoinHostPort(c.host, fmt.Sprint(localfleet.PortHTTPS))+path, body)
+	req, err := http.NewRequestWithContext(ctx, method,
+		"https://"+net.JoinHostPort(c.host, fmt.Sprint(localfleet.PortHTTPS))+path, body)
 	if err != nil {
 		return 0, "", fmt.Errorf("create request: %w", err)
 	}
@@ -75,13 +76,16 @@ func (c *edgeClient) do(ctx context.Context, method, path, contentType string, b
 }
 
 // expect sends a request and returns the response body, or an error if the status differs from status.
-func (c *edgeClient) expect(ctx context.Context, status int, method, path, contentType string, body io.Reader) (string, error) {
+func (c *edgeClient) expect(
+	ctx context.Context, status int, method, path, contentType string, body io.Reader,
+) (string, error) {
 	got, text, err := c.do(ctx, method, path, contentType, body)
 	if err != nil {
 		return "", err
 	}
 	if got != status {
-		return "", fmt.Errorf("%s returned %d for %s %s, want %d: %s", c.name, got, method, path, status, strings.TrimSpace(text[:min(len(text), 200)]))
+		return "", fmt.Errorf("%s returned %d for %s %s, want %d: %s", c.name, got, method, path, status,
+			strings.TrimSpace(text[:min(len(text), 200)]))
 	}
 	return text, nil
 }

@@ -46,8 +46,13 @@ func TestEdgeClient_DetectsAlteredUpload(t *testing.T) {
 			_, _ = io.CopyN(io.Discard, r.Body, 1)
 			origin.ServeHTTP(w, r)
 		}, "the origin received"},
-		"request blocked":          {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) }, "n1 returned 403 for POST /upload, want 200"},
-		"response not from origin": {func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }, "decode upload receipt"},
+		"request blocked": {
+			func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) },
+			"n1 returned 403 for POST /upload, want 200",
+		},
+		"response not from origin": {
+			func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }, "decode upload receipt",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			addr, roots := serveTLS(t, tc.edge)
@@ -61,10 +66,12 @@ func TestEdgeClient_DetectsAlteredUpload(t *testing.T) {
 
 func TestEdgeClient_VerifiesCertificate(t *testing.T) {
 	addr, roots := serveTLS(t, devfleet.OriginHandler())
-	if err := devfleet.NewEdgeClient("n1", addr, "example.com", x509.NewCertPool(), false).Get(t.Context(), 200, "/"); err == nil || !strings.Contains(err.Error(), "unknown authority") {
+	if err := devfleet.NewEdgeClient("n1", addr, "example.com", x509.NewCertPool(), false).Get(t.Context(), 200,
+		"/"); err == nil || !strings.Contains(err.Error(), "unknown authority") {
 		t.Errorf("untrusted root: got %v, want a verification error", err)
 	}
-	if err := devfleet.NewEdgeClient("n1", addr, "example.org", roots, false).Get(t.Context(), 200, "/"); err == nil || !strings.Contains(err.Error(), "not example.org") {
+	if err := devfleet.NewEdgeClient("n1", addr, "example.org", roots, false).Get(t.Context(), 200, "/"); err == nil ||
+		!strings.Contains(err.Error(), "not example.org") {
 		t.Errorf("wrong name: got %v, want a verification error", err)
 	}
 }
@@ -78,13 +85,15 @@ func TestStream_CountsFailures(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		}
 	}))
-	v, fresh := devfleet.NewEdgeClient("n1", addr, "example.com", roots, false), devfleet.NewEdgeClient("n2", addr, "example.com", roots, true)
+	v, fresh := devfleet.NewEdgeClient("n1", addr, "example.com", roots, false), devfleet.NewEdgeClient("n2", addr,
+		"example.com", roots, true)
 	s := devfleet.StartStream(t.Context(), devfleet.EdgeClients{v, fresh})
 	eventually(t, "the stream sends requests", atLeast(s, 10))
 	failing.Store(true)
 	eventually(t, "the stream sends requests", atLeast(s, s.Total()+3))
 	total, err := s.Stop()
-	if err == nil || !strings.Contains(err.Error(), "returned 502") || !strings.Contains(err.Error(), fmt.Sprintf("of %d requests failed", total)) {
+	if err == nil || !strings.Contains(err.Error(), "returned 502") ||
+		!strings.Contains(err.Error(), fmt.Sprintf("of %d requests failed", total)) {
 		t.Errorf("stop: %v", err)
 	}
 	if served.Load() != int64(total) {
@@ -94,7 +103,9 @@ func TestStream_CountsFailures(t *testing.T) {
 
 func TestStream_NoFailures(t *testing.T) {
 	addr, roots := serveTLS(t, devfleet.OriginHandler())
-	s := devfleet.StartStream(t.Context(), devfleet.EdgeClients{devfleet.NewEdgeClient("n1", addr, "example.com", roots, true)})
+	s := devfleet.StartStream(t.Context(), devfleet.EdgeClients{
+		devfleet.NewEdgeClient("n1", addr, "example.com", roots, true),
+	})
 	eventually(t, "the stream sends requests", atLeast(s, 5))
 	if total, err := s.Stop(); err != nil || total < 5 {
 		t.Errorf("stop: %d, %v", total, err)

@@ -104,7 +104,9 @@ func (f *Fleet) add(name, path string, args ...string) {
 }
 
 func (f *Fleet) command(name, path string, args []string) localfleet.Command {
-	return localfleet.Command{Name: name, Path: path, Args: args, Env: []string{localfleet.EnvID + "=" + f.dir.id}, LogFile: f.dir.log(name)}
+	return localfleet.Command{
+		Name: name, Path: path, Args: args, Env: []string{localfleet.EnvID + "=" + f.dir.id}, LogFile: f.dir.log(name),
+	}
 }
 
 // run serves DNS and the control socket, runs the demo, and then stops all processes in reverse order.
@@ -191,7 +193,9 @@ func (f *Fleet) stopAll(ctx context.Context) error {
 func (f *Fleet) killOrphans(ctx context.Context) error {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	err := localfleet.Poll(wait, 20*time.Millisecond, func(context.Context) error { return localfleet.CheckMarkedExited(f.dir.id) })
+	err := localfleet.Poll(wait, 20*time.Millisecond, func(context.Context) error {
+		return localfleet.CheckMarkedExited(f.dir.id)
+	})
 	if err == nil {
 		return nil
 	}

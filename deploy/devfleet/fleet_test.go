@@ -26,7 +26,14 @@ import (
 var eventually = testenv.Poller{Timeout: 10 * time.Second, Interval: 5 * time.Millisecond}.EventuallySucceeds
 
 func TestUp_RejectsInvalidOptions(t *testing.T) {
-	for _, o := range []devfleet.Options{{Members: 0, Nodes: 1}, {Members: 8, Nodes: 1}, {Members: 1, Nodes: 0}, {Members: 1, Nodes: 51}, {Members: 1, Nodes: 1, Block: 256}, {Members: 1, Nodes: 1, Block: -1}} {
+	for _, o := range []devfleet.Options{
+		{Members: 0, Nodes: 1},
+		{Members: 8, Nodes: 1},
+		{Members: 1, Nodes: 0},
+		{Members: 1, Nodes: 51},
+		{Members: 1, Nodes: 1, Block: 256},
+		{Members: 1, Nodes: 1, Block: -1},
+	} {
 		o.Dir, o.Out = filepath.Join(t.TempDir(), "fleet"), &bytes.Buffer{}
 		if err := devfleet.Up(t.Context(), o); err == nil || !strings.Contains(err.Error(), "must be between ") {
 			t.Errorf("%+v: %v", o, err)
@@ -58,7 +65,9 @@ func TestCheckPorts_ReportsOwner(t *testing.T) {
 		if !errors.Is(err, fleet.ErrConflict) {
 			t.Fatalf("%s: %v", a.Network(), err)
 		}
-		for _, want := range []string{a.Network() + " " + a.String() + " is in use by", fmt.Sprintf("(pid %d)", os.Getpid()), "--address-block"} {
+		for _, want := range []string{
+			a.Network() + " " + a.String() + " is in use by", fmt.Sprintf("(pid %d)", os.Getpid()), "--address-block",
+		} {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: missing %q in error: %v", a.Network(), want, err)
 			}
@@ -81,7 +90,8 @@ func TestWorkdir_RejectsRunningFleet(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, err = devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
-	if want := fmt.Sprintf("(pid %d) is already running", os.Getpid()); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), want) {
+	if want := fmt.Sprintf("(pid %d) is already running", os.Getpid()); !errors.Is(err, fleet.ErrConflict) ||
+		!strings.Contains(err.Error(), want) {
 		t.Errorf("second open: %v", err)
 	}
 	if err := closeDir(); err != nil {
@@ -256,7 +266,9 @@ func TestControl_ProcessOperations(t *testing.T) {
 
 func TestControl_SetRecords(t *testing.T) {
 	_, c := newControlledFleet(t)
-	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: "a.example", Type: "A", Values: []string{"192.0.2.1"}}); err != nil {
+	if err := c.SetRecords(t.Context(), devfleet.DNSChange{
+		Name: "a.example", Type: "A", Values: []string{"192.0.2.1"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	rs, err := c.Records(t.Context())
@@ -266,7 +278,9 @@ func TestControl_SetRecords(t *testing.T) {
 	if want := (localfleet.Record{Name: "a.example", Type: "A", Value: "192.0.2.1"}); len(rs) == 0 || rs[0] != want {
 		t.Errorf("records: %+v", rs)
 	}
-	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: "a.example", Type: "A", Values: []string{"x"}}); !errors.Is(err, fleet.ErrInvalid) {
+	if err := c.SetRecords(t.Context(), devfleet.DNSChange{
+		Name: "a.example", Type: "A", Values: []string{"x"},
+	}); !errors.Is(err, fleet.ErrInvalid) {
 		t.Errorf("invalid value: got %v, want ErrInvalid", err)
 	}
 }
@@ -293,7 +307,8 @@ func TestLogs_UnknownProcess(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := devfleet.Logs(dir, "../n7"); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "use one of [n1]") {
+	if _, err := devfleet.Logs(dir, "../n7"); !errors.Is(err, fleet.ErrNotFound) ||
+		!strings.Contains(err.Error(), "use one of [n1]") {
 		t.Errorf("unknown: %v", err)
 	}
 }
@@ -310,7 +325,8 @@ func TestDemo_StopsAtFirstFailure(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	if err := os.WriteFile(filepath.Join(dir, "logs", "m1.log"), []byte("first line\n"+strings.Repeat("more\n", 20)+"disk is full\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "logs", "m1.log"),
+		[]byte("first line\n"+strings.Repeat("more\n", 20)+"disk is full\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	stepResult := func(note string, err error) func(context.Context) (string, error) {
@@ -325,7 +341,10 @@ func TestDemo_StopsAtFirstFailure(t *testing.T) {
 		t.Errorf("run: %v", err)
 	}
 	got := out.String()
-	for _, want := range []string{"✓ works ", "as it should", "- left out ", "needs 3 members", "✗ fails ", "error: no leader", "logs/m1.log", "disk is full"} {
+	for _, want := range []string{
+		"✓ works ", "as it should", "- left out ", "needs 3 members", "✗ fails ", "error: no leader", "logs/m1.log",
+		"disk is full",
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("missing %q in output:\n%s", want, got)
 		}

@@ -88,7 +88,8 @@ func (o Options) validate() error {
 	}
 	for _, b := range []string{binControlPlane, binSupervisor, binNode, binFleetctl} {
 		if _, err := os.Stat(filepath.Join(o.Binaries, b)); err != nil {
-			return fleet.NewError(fleet.ErrNotFound, "binaries", "%s not found in %s: run 'make build' and start bin/devfleet", b, o.Binaries)
+			return fleet.NewError(fleet.ErrNotFound, "binaries",
+				"%s not found in %s: run 'make build' and start bin/devfleet", b, o.Binaries)
 		}
 	}
 	return nil
@@ -142,7 +143,8 @@ func (l layout) listeners() []localfleet.Listener {
 		ls = append(ls, localfleet.Listener{Network: "udp", Address: localfleet.HostPort(l.member(i), localfleet.PortDNS)})
 	}
 	for i := 1; i <= l.nodes; i++ {
-		ls = append(ls, localfleet.TCPListeners(l.node(i), localfleet.PortHTTPS, localfleet.PortHTTP, localfleet.PortAdmin)...)
+		ls = append(ls, localfleet.TCPListeners(l.node(i), localfleet.PortHTTPS, localfleet.PortHTTP,
+			localfleet.PortAdmin)...)
 	}
 	return ls
 }
@@ -155,5 +157,6 @@ func checkPorts(ctx context.Context, ls []localfleet.Listener) error {
 	}
 	return fleet.NewError(fleet.ErrConflict, "address", "%d required addresses are already in use:\n"+
 		"  %s\n"+
-		"stop the processes that use them, or choose other addresses with --address-block N (1 to 255)", len(busy), strings.Join(busy, "\n  "))
+		"stop the processes that use them, or choose other addresses with --address-block N (1 to 255)", len(busy),
+		strings.Join(busy, "\n  "))
 }

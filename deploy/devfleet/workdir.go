@@ -44,7 +44,8 @@ func openWorkdir(ctx context.Context, path string, out io.Writer) (*workdir, err
 	}
 	old, markerErr := os.ReadFile(filepath.Join(path, markerFile))
 	if len(entries) > 0 && markerErr != nil {
-		return nil, fleet.NewError(fleet.ErrConflict, "dir", "%s is not empty and was not created by devfleet: choose another --dir or empty it", path)
+		return nil, fleet.NewError(fleet.ErrConflict, "dir",
+			"%s is not empty and was not created by devfleet: choose another --dir or empty it", path)
 	}
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("create fleet directory: %w", err)
@@ -76,7 +77,9 @@ func acquireLock(path string) (*os.File, error) {
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		pid, _ := io.ReadAll(io.LimitReader(lock, 16)) // the message is useful even without the pid
-		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "devfleet (pid %s) is already running in %s: stop it with Ctrl-C or 'kill %s', or choose another --dir and --address-block",
+		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir",
+			"devfleet (pid %s) is already running in %s: stop it with Ctrl-C or 'kill %s', or choose another --dir "+
+				"and --address-block",
 			strings.TrimSpace(string(pid)), path, strings.TrimSpace(string(pid))), lock.Close())
 	}
 	if err := lock.Truncate(0); err != nil {

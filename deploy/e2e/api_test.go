@@ -34,11 +34,14 @@ func TestAPI_InvalidInput(t *testing.T) {
 
 func testUnreachable(t *testing.T, c cluster) {
 	unreachable := testenv.LoopbackIP() + ":8440"
-	c.fleetctl("--addr", unreachable, "tenant", "list").expectError(t, fleet.ExitFailure, unreachable, "cannot be reached", "FLEETCTL_ADDR")
+	c.fleetctl("--addr", unreachable, "tenant", "list").expectError(t, fleet.ExitFailure, unreachable,
+		"cannot be reached", "FLEETCTL_ADDR")
 	run(t, "fleetctl", nil, "whoami").expectError(t, fleet.ExitFailure, "no API address", "FLEETCTL_ADDR", "--addr")
-	run(t, "fleetctl", []string{"FLEETCTL_ADDR=" + c.at(8440)}, "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown CA", "FLEETCTL_CACERT", "api-ca.crt")
+	run(t, "fleetctl", []string{"FLEETCTL_ADDR=" + c.at(8440)}, "whoami").expectError(t, fleet.ExitFailure, c.at(8440),
+		"unknown CA", "FLEETCTL_CACERT", "api-ca.crt")
 	// The node CA belongs to the same cluster but does not sign the API certificate.
-	c.fleetctl("--cacert", c.path("node-ca.crt"), "whoami").expectError(t, fleet.ExitFailure, c.at(8440), "unknown CA", "FLEETCTL_CACERT")
+	c.fleetctl("--cacert", c.path("node-ca.crt"), "whoami").expectError(t, fleet.ExitFailure, c.at(8440),
+		"unknown CA", "FLEETCTL_CACERT")
 	c.fleetctl("--cacert", c.file(), "whoami").expectError(t, fleet.ExitFailure, "no PEM certificate", "cacert")
 	c.fleetctl("--cacert", "/nonexistent/ca.crt", "whoami").expectError(t, fleet.ExitFailure, "/nonexistent/ca.crt", "cacert")
 }
@@ -58,7 +61,8 @@ func testSettings(t *testing.T, c cluster) {
 		c.fleetctl("host", "list").expectError(t, fleet.ExitUsage, "requires a tenant", "--tenant", "FLEETCTL_TENANT")
 		c.fleetctl("tenant", "add", "Not_An_Id").expectError(t, fleet.ExitFailure, "Not_An_Id", "a-z")
 		c.fleetctl("tenant", "add", "red").expectError(t, fleet.ExitConflict, "tenant red already exists")
-		c.fleetctl("tenant", "update", "red", "--allow-origin", "10.0.0").expectError(t, fleet.ExitFailure, `"10.0.0"`, "10.0.0.0/8")
+		c.fleetctl("tenant", "update", "red", "--allow-origin", "10.0.0").expectError(t, fleet.ExitFailure,
+			`"10.0.0"`, "10.0.0.0/8")
 		c.fleetctl("node", "join-token", "--ttl", "16m").expectError(t, fleet.ExitFailure, "16m", "15m")
 		c.fleetctl("tenant", "delete", "red").expectError(t, fleet.ExitUsage, "--yes")
 	})
@@ -89,9 +93,11 @@ func testHosts(t *testing.T, c cluster) {
 		t.Run(tt.name, func(t *testing.T) {
 			c := c.forTest(t)
 			c.checkUnchanged(func() {
-				c.fleetctlAs(c.red, "host", "add", tt.host, "--origin", "https://203.0.113.10").expectError(t, fleet.ExitFailure, tt.words...)
+				c.fleetctlAs(c.red, "host", "add", tt.host, "--origin", "https://203.0.113.10").expectError(t,
+					fleet.ExitFailure, tt.words...)
 				// The API must validate independently of fleetctl.
-				status, body := c.post(c.red, "/v1/tenants/red/hosts", fmt.Appendf(nil, `{"name":%q,"origins":[{"url":"https://203.0.113.10"}]}`, tt.host))
+				status, body := c.post(c.red, "/v1/tenants/red/hosts",
+					fmt.Appendf(nil, `{"name":%q,"origins":[{"url":"https://203.0.113.10"}]}`, tt.host))
 				if status != http.StatusUnprocessableEntity || !strings.Contains(body, `"field":"host"`) {
 					t.Errorf("got %d %s, want 422 for the host field", status, body)
 				}
@@ -120,15 +126,18 @@ func testOrigins(t *testing.T, c cluster) {
 	t.Run("tenant cannot allow private origins", func(t *testing.T) {
 		c := c.forTest(t)
 		c.checkUnchanged(func() {
-			c.fleetctlAs(c.red, "tenant", "update", "red", "--allow-origin", "10.0.0.0/8").expectError(t, fleet.ExitDenied, "operator")
+			c.fleetctlAs(c.red, "tenant", "update", "red", "--allow-origin", "10.0.0.0/8").expectError(t,
+				fleet.ExitDenied, "operator")
 		})
 	})
 	t.Run("metadata address is always rejected", func(t *testing.T) {
 		c := c.forTest(t)
-		c.must("tenant", "update", "blue", "--allow-origin", "169.254.0.0/16", "--allow-origin", "::/0", "--allow-origin", "0.0.0.0/0")
+		c.must("tenant", "update", "blue", "--allow-origin", "169.254.0.0/16", "--allow-origin", "::/0",
+			"--allow-origin", "0.0.0.0/0")
 		for _, origin := range []string{"169.254.169.254", "[::ffff:169.254.169.254]", "[64:ff9b::a9fe:a9fe]"} {
 			c.checkUnchanged(func() {
-				c.fleetctlAs(c.blue, "host", "add", "meta.example.com", "--origin", "http://"+origin).expectError(t, fleet.ExitFailure, "metadata", "never allowed")
+				c.fleetctlAs(c.blue, "host", "add", "meta.example.com", "--origin", "http://"+origin).expectError(t,
+					fleet.ExitFailure, "metadata", "never allowed")
 			})
 		}
 	})
@@ -141,25 +150,31 @@ func testOrigins(t *testing.T, c cluster) {
 				t.Errorf("%s: %s", origin, r.stderr)
 			}
 		}
-		c.fleetctlAs(c.red, "host", "add", "loop.example.com", "--origin", "https://127.0.0.1").expectError(t, fleet.ExitFailure, "not public")
+		c.fleetctlAs(c.red, "host", "add", "loop.example.com", "--origin", "https://127.0.0.1").expectError(t,
+			fleet.ExitFailure, "not public")
 	})
 	t.Run("invalid origin URL", func(t *testing.T) {
 		c := c.forTest(t)
 		c.checkUnchanged(func() {
-			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "203.0.113.10").expectError(t, fleet.ExitFailure, "not a URL", "https://203.0.113.10:8443")
-			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "ftp://203.0.113.10").expectError(t, fleet.ExitFailure, "http or https")
-			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "https://x.edge.example").expectError(t, fleet.ExitFailure, "points back to the edge")
+			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "203.0.113.10").expectError(t,
+				fleet.ExitFailure, "not a URL", "https://203.0.113.10:8443")
+			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "ftp://203.0.113.10").expectError(t,
+				fleet.ExitFailure, "http or https")
+			c.fleetctlAs(c.red, "host", "add", "o.example.com", "--origin", "https://x.edge.example").expectError(t,
+				fleet.ExitFailure, "points back to the edge")
 			c.fleetctlAs(c.red, "host", "add", "o.example.com").expectError(t, fleet.ExitUsage, "--origin is required")
 		})
 	})
 }
 
 func testOtherTenantsHost(t *testing.T, c cluster) {
-	if r := c.fleetctlAs(c.red, "host", "add", "shop.red.example", "--origin", "https://203.0.113.10"); r.code != fleet.ExitOK {
+	if r := c.fleetctlAs(c.red, "host", "add", "shop.red.example", "--origin",
+		"https://203.0.113.10"); r.code != fleet.ExitOK {
 		t.Fatal(r.stderr)
 	}
 	c.checkUnchanged(func() {
-		c.fleetctlAs(c.red, "host", "add", "Shop.RED.example.", "--origin", "https://203.0.113.11").expectError(t, fleet.ExitConflict, "shop.red.example already exists", "update it")
+		c.fleetctlAs(c.red, "host", "add", "Shop.RED.example.", "--origin", "https://203.0.113.11").expectError(t,
+			fleet.ExitConflict, "shop.red.example already exists", "update it")
 		for _, args := range [][]string{
 			{"host", "show", "shop.red.example", "--tenant", "red"},
 			{"host", "list", "--tenant", "red"},
@@ -170,7 +185,8 @@ func testOtherTenantsHost(t *testing.T, c cluster) {
 			// The error must be identical to that for a nonexistent tenant.
 			existing, nonexistent := c.fleetctlAs(c.blue, args...), c.fleetctlAs(c.blue, replaceAll(args, "red", "green")...)
 			existing.expectError(t, fleet.ExitNotFound, "tenant red does not exist, or this token may not see it")
-			if got := strings.ReplaceAll(existing.stderr, "red", "green"); got != strings.ReplaceAll(nonexistent.stderr, "red", "green") || existing.code != nonexistent.code {
+			if got := strings.ReplaceAll(existing.stderr, "red", "green"); got != strings.ReplaceAll(nonexistent.stderr,
+				"red", "green") || existing.code != nonexistent.code {
 				t.Errorf("%v reveals that red exists: %q, %q", args, existing.stderr, nonexistent.stderr)
 			}
 		}
@@ -206,15 +222,33 @@ func testRules(t *testing.T, c cluster) {
 		words      []string
 	}{
 		{"an unknown field", head + "patern: x\n", []string{":3: ", `unknown field "patern"`}},
-		{"unknown field of a condition", head + "pattern: x\nconditions:\n  - {type: equal, pint: host, value: x}\n", []string{":5: ", `unknown field "pint"`}},
+		{
+			"unknown field of a condition", head + "pattern: x\nconditions:\n  - {type: equal, pint: host, value: x}\n",
+			[]string{":5: ", `unknown field "pint"`},
+		},
 		{"list instead of string", head + "pattern: [x]\n", []string{":3: ", "(pattern)", "not a string"}},
-		{"string instead of boolean", head + "pattern: x\nexperimental: soon\n", []string{":4: ", "(experimental)", "true or false"}},
-		{"unknown attack type", "kind: regex\nattack_type: nope\npattern: x\n", []string{":2: ", `"nope"`, "sqli", "(attack_type)"}},
-		{"unknown point", head + "pattern: x\nconditions:\n  - {type: equal, point: hst, value: x}\n", []string{"rule.yaml:", `"hst"`, "host", "(conditions)"}},
+		{
+			"string instead of boolean", head + "pattern: x\nexperimental: soon\n",
+			[]string{":4: ", "(experimental)", "true or false"},
+		},
+		{
+			"unknown attack type", "kind: regex\nattack_type: nope\npattern: x\n",
+			[]string{":2: ", `"nope"`, "sqli", "(attack_type)"},
+		},
+		{
+			"unknown point", head + "pattern: x\nconditions:\n  - {type: equal, point: hst, value: x}\n",
+			[]string{"rule.yaml:", `"hst"`, "host", "(conditions)"},
+		},
 		{"invalid pattern", head + "pattern: (x\n", []string{":3: ", "missing closing ): `(x`", "(pattern)"}},
-		{"pattern unsupported by RE2", head + "pattern: (?=x)\n", []string{":3: ", "invalid or unsupported Perl syntax: `(?=`", "(pattern)"}},
+		{
+			"pattern unsupported by RE2", head + "pattern: (?=x)\n",
+			[]string{":3: ", "invalid or unsupported Perl syntax: `(?=`", "(pattern)"},
+		},
 		{"no pattern", head, []string{"pattern", "use 1 to 2048"}},
-		{"pattern that is too long", head + "pattern: " + strings.Repeat("a", fleet.MaxPatternLength+1) + "\n", []string{":3: ", "2049 bytes", "1 to 2048", "(pattern)"}},
+		{
+			"pattern that is too long", head + "pattern: " + strings.Repeat("a", fleet.MaxPatternLength+1) + "\n",
+			[]string{":3: ", "2049 bytes", "1 to 2048", "(pattern)"},
+		},
 		{"invalid YAML", "kind: [regex\n", []string{"rule.yaml:"}},
 		{"file that is too large", strings.Repeat("#", 1<<20+1), []string{"rule.yaml", "1048576"}},
 		{"empty file", "", []string{"rule.yaml:"}},
@@ -230,8 +264,10 @@ func testRules(t *testing.T, c cluster) {
 	t.Run("API reports pattern error and field", func(t *testing.T) {
 		c := c.forTest(t)
 		c.checkUnchanged(func() {
-			status, body := c.post(c.red, "/v1/tenants/red/rules", []byte(`{"spec":{"kind":"regex","attack_type":"sqli","pattern":"(x"}}`))
-			if status != http.StatusUnprocessableEntity || !strings.Contains(body, `"field":"pattern"`) || !strings.Contains(body, "missing closing ): `(x`") {
+			status, body := c.post(c.red, "/v1/tenants/red/rules",
+				[]byte(`{"spec":{"kind":"regex","attack_type":"sqli","pattern":"(x"}}`))
+			if status != http.StatusUnprocessableEntity || !strings.Contains(body, `"field":"pattern"`) ||
+				!strings.Contains(body, "missing closing ): `(x`") {
 				t.Errorf("got %d %s, want 422 for the pattern field", status, body)
 			}
 		})
@@ -240,8 +276,11 @@ func testRules(t *testing.T, c cluster) {
 
 func testOversizedBody(t *testing.T, c cluster) {
 	c.checkUnchanged(func() {
-		body := []byte(`{"spec":{"kind":"regex","attack_type":"sqli","comment":"` + strings.Repeat("a", 1<<20) + `","pattern":"x"}}`)
-		if status, respBody := c.post(c.red, "/v1/tenants/red/rules", body); status != http.StatusRequestEntityTooLarge || !strings.Contains(respBody, `"kind":"too_large"`) || !strings.Contains(respBody, "1048576") {
+		body := []byte(`{"spec":{"kind":"regex","attack_type":"sqli","comment":"` + strings.Repeat("a", 1<<20) +
+			`","pattern":"x"}}`)
+		if status, respBody := c.post(c.red, "/v1/tenants/red/rules",
+			body); status != http.StatusRequestEntityTooLarge || !strings.Contains(respBody, `"kind":"too_large"`) ||
+			!strings.Contains(respBody, "1048576") {
 			t.Errorf("got %d %s, want 413", status, respBody)
 		}
 	})
@@ -284,7 +323,8 @@ func TestAPI_ThrottlesInvalidTokens(t *testing.T) {
 	if last != http.StatusUnauthorized {
 		t.Errorf("20th invalid token: got status %d, want 401", last)
 	}
-	m.fleetctlAs("eft1.tok-0.x", "tenant", "list").expectError(t, fleet.ExitFailure, "too many failed authentications", "wait a minute")
+	m.fleetctlAs("eft1.tok-0.x", "tenant", "list").expectError(t, fleet.ExitFailure, "too many failed authentications",
+		"wait a minute")
 	if status, body := m.post("eft1.tok-0.x", "/v1/tenants", []byte(`{"id":"red"}`)); status != http.StatusTooManyRequests {
 		t.Errorf("got %d %s, want 429", status, body)
 	}

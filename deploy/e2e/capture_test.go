@@ -116,13 +116,18 @@ func newTap(t *testing.T, f *devFleet, data string, cluster fleet.ClusterID) *ta
 	allow := mtls.MembersOnly(cluster)
 	tc := mtls.ServerTLS(source, roots, allow)
 	clientTLS := mtls.ClientTLS(source, roots, mtls.MemberServerName(cluster), allow)
-	tc.RootCAs, tc.ServerName, tc.GetClientCertificate = clientTLS.RootCAs, clientTLS.ServerName, clientTLS.GetClientCertificate
+	tc.RootCAs, tc.ServerName, tc.GetClientCertificate = clientTLS.RootCAs, clientTLS.ServerName,
+		clientTLS.GetClientCertificate
 	account := server.NewAccount("FLEET")
 	o := &server.Options{
 		ServerName: "tap", Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, SystemAccount: "$SYS",
-		Accounts: []*server.Account{account, server.NewAccount("$SYS")}, Users: []*server.User{{Username: "tap", Password: "tap", Account: account}},
+		Accounts:   []*server.Account{account, server.NewAccount("$SYS")},
+		Users:      []*server.User{{Username: "tap", Password: "tap", Account: account}},
 		MaxPayload: 1 << 20,
-		Cluster:    server.ClusterOpts{Name: string(cluster), Host: "127.0.0.1", Port: server.RANDOM_PORT, TLSConfig: tc, TLSTimeout: 5, NoAdvertise: true, PoolSize: -1},
+		Cluster: server.ClusterOpts{
+			Name: string(cluster), Host: "127.0.0.1", Port: server.RANDOM_PORT, TLSConfig: tc, TLSTimeout: 5,
+			NoAdvertise: true, PoolSize: -1,
+		},
 	}
 	for _, m := range f.Members {
 		o.Routes = append(o.Routes, &url.URL{Scheme: "nats", Host: strings.Replace(m.API, ":8440", ":8443", 1)})
@@ -250,13 +255,16 @@ func (s *secrets) addWebhook() {
 	ctx := s.t.Context()
 	s.receiver = newReceiver(s.t)
 	targets := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	if err := s.operator(s.t).Do(ctx, http.MethodPatch, "/v1/tenants/"+string(s.Tenant), nil, apiv1.TenantUpdate{AllowedTargets: &targets}, nil, client.IfMatchAny()); err != nil {
+	if err := s.operator(s.t).Do(ctx, http.MethodPatch, "/v1/tenants/"+string(s.Tenant), nil,
+		apiv1.TenantUpdate{AllowedTargets: &targets}, nil, client.IfMatchAny()); err != nil {
 		s.t.Fatal(err)
 	}
 	const address, header = "tok-in-address-5b1d0c7e9a42", "bearer-of-header-c3f7e2a98d10"
 	in := apiv1.IntegrationCreate{
 		ID: "siem", URL: s.receiver.URL + "/" + address, Headers: map[string]string{"Authorization": "Bearer " + header},
-		Spec: &fleet.IntegrationSpec{CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.receiver.Certificate().Raw}))},
+		Spec: &fleet.IntegrationSpec{
+			CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.receiver.Certificate().Raw})),
+		},
 	}
 	created, err := s.tenant(s.t).CreateIntegration(ctx, s.Tenant, in)
 	if err != nil {

@@ -77,8 +77,10 @@ func TestNodeConfig_ErrorNamesLineAndField(t *testing.T) {
 
 func TestConfig_MissingFile(t *testing.T) {
 	t.Parallel()
-	run(t, "controlplane", nil, "run", "--config", "/nonexistent/cp.yaml").expectError(t, fleet.ExitFailure, "controlplane: ", "/nonexistent/cp.yaml", "no such file")
-	run(t, "edgesupervisor", nil, "run", "--config", "/nonexistent/edge.yaml").expectError(t, fleet.ExitFailure, "edgesupervisor: ", "/nonexistent/edge.yaml", "no such file")
+	run(t, "controlplane", nil, "run", "--config", "/nonexistent/cp.yaml").expectError(t, fleet.ExitFailure,
+		"controlplane: ", "/nonexistent/cp.yaml", "no such file")
+	run(t, "edgesupervisor", nil, "run", "--config", "/nonexistent/edge.yaml").expectError(t, fleet.ExitFailure,
+		"edgesupervisor: ", "/nonexistent/edge.yaml", "no such file")
 	run(t, "edgenode", nil, "run").expectError(t, fleet.ExitFailure, "edgenode: ", "run edgesupervisor")
 }
 

@@ -189,21 +189,29 @@ func newProxiedCluster(t *testing.T, f *devFleet, host fleet.HostName, reapAfter
 	inside := testenv.LoopbackIP()
 	d := &proxiedCluster{member: newMember(t, "m1"), host: host}
 	d.resolver = f.CustomerDNS
-	d.configure("cluster_zone: edge.apart", "api_listen: "+inside+":8440", "nats_listen: "+inside+":8442", "edge_https_port: 8443", "reap_after: "+reapAfter,
-		"trusted_edge_roots_file: "+f.ACMERoots, fmt.Sprintf("acme: {directory: %q, ca_file: %q, email: ops@edge.apart}", f.acmeDirectory(t), filepath.Join(f.dir, "pebble/ca.pem")))
+	d.configure("cluster_zone: edge.apart", "api_listen: "+inside+":8440", "nats_listen: "+inside+":8442",
+		"edge_https_port: 8443", "reap_after: "+reapAfter,
+		"trusted_edge_roots_file: "+f.ACMERoots,
+		fmt.Sprintf("acme: {directory: %q, ca_file: %q, email: ops@edge.apart}", f.acmeDirectory(t),
+			filepath.Join(f.dir, "pebble/ca.pem")))
 	d.api, d.nats = newPortProxy(t, d.at(8440), inside+":8440"), newPortProxy(t, d.at(8442), inside+":8442")
 	d.initialize()
 	d.start()
 	tc := &tls.Config{RootCAs: loadPool(t, d.path("api-ca.crt")), ServerName: d.ip, MinVersion: tls.VersionTLS13}
 	connect := func(token string) *client.Client {
-		c, err := client.New(client.Options{Addrs: []string{inside + ":8440"}, Token: token, TLS: tc, Timeout: 10 * time.Second})
+		c, err := client.New(client.Options{
+			Addrs: []string{inside + ":8440"}, Token: token, TLS: tc, Timeout: 10 * time.Second,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
 	d.operator = connect(d.token())
-	in := apiv1.TenantCreate{ID: proxiedTenant, Name: "Apart", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	in := apiv1.TenantCreate{
+		ID: proxiedTenant, Name: "Apart", Form: fleet.SecurityEdge,
+		AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	}
 	if _, err := d.operator.CreateTenant(t.Context(), in); err != nil {
 		t.Fatal(err)
 	}
@@ -240,7 +248,8 @@ func (d *proxiedCluster) awaitNodes(t *testing.T) {
 	t.Helper()
 	eventually(t, "every node is up", func() bool {
 		ns, err := d.operator.ListNodes(t.Context(), client.NodeFilter{})
-		return err == nil && len(ns) == len(d.edges) && !slices.ContainsFunc(ns, func(n apiv1.NodeView) bool { return !n.Observed.Serving })
+		return err == nil && len(ns) == len(d.edges) && !slices.ContainsFunc(ns,
+			func(n apiv1.NodeView) bool { return !n.Observed.Serving })
 	})
 }
 
@@ -370,7 +379,8 @@ func (d *proxiedCluster) checkTransport(t *testing.T, open, blocked string, run 
 	after, blockedAfter := d.blobs(t, open), d.blobs(t, blocked)
 	for i := range after {
 		if open == "https" && after[i] <= before[i] || blockedAfter[i] != blockedBefore[i] {
-			t.Errorf("%s fetched %v blobs by %s and %v by %s", d.edges[i].id, after[i]-before[i], open, blockedAfter[i]-blockedBefore[i], blocked)
+			t.Errorf("%s fetched %v blobs by %s and %v by %s", d.edges[i].id, after[i]-before[i], open,
+				blockedAfter[i]-blockedBefore[i], blocked)
 		}
 	}
 }
@@ -425,7 +435,8 @@ func (d *proxiedCluster) checkStayUp(t *testing.T, during time.Duration) {
 	}
 	for _, n := range ns {
 		if n.Observed.State != fleet.NodeUp || n.Observed.Since.After(start) {
-			t.Errorf("%s is %s since %s: it was marked down although it reports over HTTPS", n.ID, n.Observed.State, n.Observed.Since)
+			t.Errorf("%s is %s since %s: it was marked down although it reports over HTTPS", n.ID, n.Observed.State,
+				n.Observed.Since)
 		}
 	}
 }

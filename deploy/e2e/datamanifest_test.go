@@ -52,7 +52,10 @@ func (w *interceptor) intercept(protocol string, in, out net.Conn) (node, member
 	if err != nil {
 		return nil, nil, err
 	}
-	server := tls.Server(in, &tls.Config{Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequestClientCert, MinVersion: tls.VersionTLS13, NextProtos: []string{"http/1.1"}})
+	server := tls.Server(in, &tls.Config{
+		Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequestClientCert, MinVersion: tls.VersionTLS13,
+		NextProtos: []string{"http/1.1"},
+	})
 	if err := server.Handshake(); err != nil {
 		return nil, nil, err
 	}
@@ -213,14 +216,17 @@ func (d *proxiedCluster) testDataManifest(t *testing.T) {
 	d.addRule(t)
 	eventually(t, "nodes fetch blobs over HTTPS", func() bool {
 		ms, _ := w.messages(t)
-		return slices.ContainsFunc(ms, func(m message) bool { return strings.HasPrefix(m.transport, "https GET /v1/edge/blobs/") })
+		return slices.ContainsFunc(ms, func(m message) bool {
+			return strings.HasPrefix(m.transport, "https GET /v1/edge/blobs/")
+		})
 	})
 	d.nats.unblock()
 	d.awaitConnected(t, 1)
 
 	messages, all := w.messages(t)
 	if bytes.Contains(all, []byte(secret)) || !bytes.Contains(all, []byte(page)) {
-		t.Errorf("%d bytes left the nodes; contains the secret: %v, want false; contains the event: %v, want true", len(all), bytes.Contains(all, []byte(secret)), bytes.Contains(all, []byte(page)))
+		t.Errorf("%d bytes left the nodes; contains the secret: %v, want false; contains the event: %v, want true",
+			len(all), bytes.Contains(all, []byte(secret)), bytes.Contains(all, []byte(page)))
 	}
 	d.checkDeclared(t, listed, messages)
 	eventually(t, "sent, stored and counted events agree", func() bool {
@@ -250,7 +256,9 @@ func (d *proxiedCluster) checkDeclared(t *testing.T, listed apiv1.DataManifest, 
 	undeclared := map[string]bool{}
 	for _, m := range messages {
 		i := slices.IndexFunc(listed.Classes, func(c apiv1.DataClass) bool {
-			return slices.ContainsFunc(c.Transports, func(carrier string) bool { return strings.HasPrefix(m.transport, carrier) })
+			return slices.ContainsFunc(c.Transports, func(carrier string) bool {
+				return strings.HasPrefix(m.transport, carrier)
+			})
 		})
 		if i < 0 {
 			if m.transport == "https POST /v1/join-tokens" {
@@ -272,7 +280,10 @@ func (d *proxiedCluster) checkDeclared(t *testing.T, listed apiv1.DataManifest, 
 			collectFields("", v, found)
 		}
 		for name := range found {
-			if !slices.ContainsFunc(c.Fields, func(f fleet.DataField) bool { return f.Name == name || strings.HasPrefix(name, f.Name+".") }) {
+			if !slices.ContainsFunc(c.Fields, func(f fleet.DataField) bool {
+				return f.Name == name ||
+					strings.HasPrefix(name, f.Name+".")
+			}) {
 				undeclared[c.Name+": "+name] = true
 			}
 		}
@@ -280,7 +291,9 @@ func (d *proxiedCluster) checkDeclared(t *testing.T, listed apiv1.DataManifest, 
 	if len(undeclared) > 0 {
 		t.Errorf("sent by a node but not declared in the data manifest: %q", slices.Sorted(maps.Keys(undeclared)))
 	}
-	for _, name := range []string{fleet.DataEvents, fleet.DataUsage, fleet.DataCounts, fleet.DataStatus, fleet.DataContent, fleet.DataIdentity} {
+	for _, name := range []string{
+		fleet.DataEvents, fleet.DataUsage, fleet.DataCounts, fleet.DataStatus, fleet.DataContent, fleet.DataIdentity,
+	} {
 		if seen[name] == 0 {
 			t.Errorf("no message of %q was seen: %v", name, seen)
 		}
@@ -328,7 +341,8 @@ func (d *proxiedCluster) sendSecrets(t *testing.T, page, secret string) {
 			return dialer.DialContext(ctx, network, d.edges[0].at(8443))
 		}
 		c := &http.Client{Transport: transport, Timeout: waitTimeout}
-		res, err := c.Post("https://"+net.JoinHostPort(string(d.host), "8443")+"/account/login?step=2&note="+secret, "application/json", strings.NewReader(`{"user":"ann","birthDate":"`+secret+`"}`))
+		res, err := c.Post("https://"+net.JoinHostPort(string(d.host), "8443")+"/account/login?step=2&note="+secret,
+			"application/json", strings.NewReader(`{"user":"ann","birthDate":"`+secret+`"}`))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,7 +20,8 @@ func TestDevfleet_Demo(t *testing.T) {
 	home := t.TempDir()
 	// TMPDIR marks every process of the fleet, including the origin, whose command line does not contain the directory.
 	out := &buffer{}
-	p := spawn(t, program("devfleet", []string{"TMPDIR=" + home}, out, "up", "--once", "--dir", filepath.Join(home, "fleet"), "--address-block", addressBlock(t)))
+	p := spawn(t, program("devfleet", []string{"TMPDIR=" + home}, out, "up", "--once", "--dir",
+		filepath.Join(home, "fleet"), "--address-block", addressBlock(t)))
 	waitExit(t, p, syscall.SIGTERM, 3*time.Minute)
 	t.Logf("\n%s", out)
 	if code := p.ExitCode(); code != fleet.ExitOK {

@@ -60,17 +60,20 @@ func TestCorruptLog_RejectedAndPreserved(t *testing.T) {
 	}{
 		{
 			"corrupt entry in the middle",
-			func(t *testing.T) { flip(t, segment, "tenant-4") }, func(t *testing.T) { flip(t, segment, inverted("tenant-4")) },
+			func(t *testing.T) { flip(t, segment, "tenant-4") },
+			func(t *testing.T) { flip(t, segment, inverted("tenant-4")) },
 			[]string{filepath.Base(segment)},
 		},
 		{
 			"corrupt last entry",
-			func(t *testing.T) { flip(t, segment, "tenant-8") }, func(t *testing.T) { flip(t, segment, inverted("tenant-8")) },
+			func(t *testing.T) { flip(t, segment, "tenant-8") },
+			func(t *testing.T) { flip(t, segment, inverted("tenant-8")) },
 			[]string{filepath.Base(segment)},
 		},
 		{
 			"missing segment",
-			func(t *testing.T) { move(t, segment, segment+".away") }, func(t *testing.T) { move(t, segment+".away", segment) }, nil,
+			func(t *testing.T) { move(t, segment, segment+".away") },
+			func(t *testing.T) { move(t, segment+".away", segment) }, nil,
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -78,7 +81,8 @@ func TestCorruptLog_RejectedAndPreserved(t *testing.T) {
 			m.t = t
 			original := read(t, segment)
 			tt.corrupt(t)
-			words := append(tt.words, "write-ahead log of member m1 is corrupt", "move "+m.path("raft")+" aside", "fleetctl cluster remove m1", "controlplane join")
+			words := append(tt.words, "write-ahead log of member m1 is corrupt", "move "+m.path("raft")+" aside",
+				"fleetctl cluster remove m1", "controlplane join")
 			for range 2 { // a second start must not truncate the log and continue
 				m.controlplane("run").expectError(t, fleet.ExitFailure, words...)
 			}
@@ -167,11 +171,13 @@ func TestFullDisk(t *testing.T) {
 	}
 	eventually(t, "/readyz reports the full disk", func() bool {
 		status, body := m.ready()
-		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body, "no space left") && strings.Contains(body, "free disk space and restart")
+		return status == http.StatusServiceUnavailable && strings.Contains(body, "raft_log") && strings.Contains(body,
+			"no space left") && strings.Contains(body, "free disk space and restart")
 	})
 	m.fleetctl("tenant", "add", "late").expectError(t, fleet.ExitFailure)
 	check := m.fleetctl("cluster", "check") // must work without a leader
-	if check.code != fleet.ExitFailure || !strings.Contains(lineWith(check.stdout, "health of m1"), "no space left") || !strings.Contains(lineWith(check.stdout, "disk of m1"), "fail") {
+	if check.code != fleet.ExitFailure || !strings.Contains(lineWith(check.stdout, "health of m1"), "no space left") ||
+		!strings.Contains(lineWith(check.stdout, "disk of m1"), "fail") {
 		t.Errorf("cluster check: exit code %d\n%s%s", check.code, check.stdout, check.stderr)
 	}
 	if _, err := m.clientWith(client.ReadOptions{Stale: true}).GetTenant(t.Context(), "red"); err != nil {
@@ -237,9 +243,14 @@ func (m *member) writeUntilRejected() (o writeResult) {
 // result.
 func (m *member) replaceRules(ctx context.Context, writer int) (present, deleted []fleet.RuleID, err error) {
 	c := m.client()
-	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, AttackType: fleet.AttackSQLi, Pattern: strings.Repeat("a", fleet.MaxPatternLength), Comment: strings.Repeat("c", fleet.MaxCommentLength)}
+	spec := fleet.RuleSpec{
+		Kind: fleet.RuleRegex, AttackType: fleet.AttackSQLi, Pattern: strings.Repeat("a", fleet.MaxPatternLength),
+		Comment: strings.Repeat("c", fleet.MaxCommentLength),
+	}
 	for range 5 {
-		spec.Conditions = append(spec.Conditions, fleet.RuleCondition{Type: fleet.MatchEqual, Point: "uri", Value: "/" + strings.Repeat("u", fleet.MaxPatternLength-1)})
+		spec.Conditions = append(spec.Conditions, fleet.RuleCondition{
+			Type: fleet.MatchEqual, Point: "uri", Value: "/" + strings.Repeat("u", fleet.MaxPatternLength-1),
+		})
 	}
 	for i := 0; ; i++ {
 		id := fleet.RuleID(fmt.Sprintf("r-%d-%d", writer, i))
@@ -249,7 +260,8 @@ func (m *member) replaceRules(ctx context.Context, writer int) (present, deleted
 		before := present
 		present = []fleet.RuleID{id}
 		for _, old := range before {
-			if err := c.Do(ctx, http.MethodDelete, "/v1/tenants/red/rules/"+string(old), nil, nil, nil, client.IfMatchAny()); err != nil {
+			if err := c.Do(ctx, http.MethodDelete, "/v1/tenants/red/rules/"+string(old), nil, nil, nil,
+				client.IfMatchAny()); err != nil {
 				return present, deleted, err
 			}
 			deleted = append(deleted, old)

@@ -75,7 +75,8 @@ func (s *service) killCount() int {
 func startDrillCluster(t *testing.T) []*service {
 	t.Helper()
 	first := newMember(t, "m1")
-	first.configure("drills: true", "region: eu-west", "raft_timeout: 500ms", "backup: {destination: 'file://"+filepath.Join(first.dir, "backups")+"'}")
+	first.configure("drills: true", "region: eu-west", "raft_timeout: 500ms",
+		"backup: {destination: 'file://"+filepath.Join(first.dir, "backups")+"'}")
 	first.initialize()
 	all := []*service{supervise(t, first)}
 	for id, region := range map[string]string{"m2": "eu-west", "m3": "eu-east"} {
@@ -91,7 +92,8 @@ func startDrillCluster(t *testing.T) []*service {
 			})
 		}
 		add("elsewhere")
-		m.controlplane("join", "--token", token, "--address", first.at(8440)).expectError(t, fleet.ExitFailure, "for region elsewhere")
+		m.controlplane("join", "--token", token, "--address", first.at(8440)).expectError(t, fleet.ExitFailure,
+			"for region elsewhere")
 		add(region)
 		if r := m.controlplane("join", "--token", token, "--address", first.at(8440)); r.code != 0 {
 			t.Fatal(r.stderr)
@@ -129,7 +131,8 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 		t.Helper()
 		r := ctl(append([]string{"drill", "run", "-o", "json"}, args...)...)
 		var d fleet.Drill
-		if err := json.Unmarshal([]byte(r.stdout), &d); err != nil || r.code != 0 || d.State != fleet.DrillPassed || d.EndedAt.IsZero() {
+		if err := json.Unmarshal([]byte(r.stdout), &d); err != nil || r.code != 0 || d.State != fleet.DrillPassed ||
+			d.EndedAt.IsZero() {
 			t.Fatalf("drill %v: %d %s %s (%v)", args, r.code, r.stdout, r.stderr, err)
 		}
 		return d
@@ -151,7 +154,8 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 	before := status()
 	book.markExecuted(chapterDrills, "fleetctl drill run leader-loss")
 	leaderLoss := drill("leader-loss", "--yes")
-	if leaderLoss.RTO <= 0 || leaderLoss.RPO != 0 || leaderLoss.Lost != 0 || leaderLoss.Acknowledged < 70 || !strings.HasPrefix(leaderLoss.Detail, "1 of 1") || kills() != 1 {
+	if leaderLoss.RTO <= 0 || leaderLoss.RPO != 0 || leaderLoss.Lost != 0 || leaderLoss.Acknowledged < 70 ||
+		!strings.HasPrefix(leaderLoss.Detail, "1 of 1") || kills() != 1 {
 		t.Errorf("%d killed, %+v", kills(), leaderLoss)
 	}
 	s := status()
@@ -164,15 +168,20 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
 	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --region eu-east")
-	if regionLoss = drill("region-loss", "--region", "eu-east", "--yes"); regionLoss.Target != "m3" || regionLoss.Lost != 0 || regionLoss.RPO != 0 || kills() != 3 {
+	if regionLoss = drill("region-loss", "--region", "eu-east", "--yes"); regionLoss.Target != "m3" ||
+		regionLoss.Lost != 0 || regionLoss.RPO != 0 || kills() != 3 {
 		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
 	status()
-	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").expectError(t, fleet.ExitConflict, "1 of 3 voters left", "would lose quorum")
-	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").expectError(t, fleet.ExitConflict, "killing m1, m2 would lose quorum (1 of 3 voters left)", "--lose-majority")
+	ctl("drill", "run", "region-loss", "--members", "m1,m2", "--yes").expectError(t, fleet.ExitConflict,
+		"1 of 3 voters left", "would lose quorum")
+	ctl("drill", "run", "region-loss", "--region", "eu-west", "--yes").expectError(t, fleet.ExitConflict,
+		"killing m1, m2 would lose quorum (1 of 3 voters left)", "--lose-majority")
 	ctl("drill", "run", "region-loss", "--region", "nowhere", "--yes").expectError(t, fleet.ExitNotFound, "eu-east, eu-west")
 	book.markExecuted(chapterDrills, "fleetctl drill run region-loss --region eu-west --lose-majority")
-	if regionLoss = drill("region-loss", "--region", "eu-west", "--lose-majority", "--yes"); regionLoss.Target != "m1,m2" || regionLoss.Lost != 0 || !strings.Contains(regionLoss.Detail, "2 of 2") || kills() != 5 {
+	if regionLoss = drill("region-loss", "--region", "eu-west", "--lose-majority",
+		"--yes"); regionLoss.Target != "m1,m2" || regionLoss.Lost != 0 ||
+		!strings.Contains(regionLoss.Detail, "2 of 2") || kills() != 5 {
 		t.Errorf("%d killed, %+v", kills(), regionLoss)
 	}
 	status()
@@ -187,7 +196,8 @@ func TestDrills_LoseNoWrites(t *testing.T) {
 	}
 	book.markExecuted(chapterDrills, "fleetctl drill list")
 	r := ctl("drill", "list")
-	if lines := strings.Split(strings.TrimSpace(r.stdout), "\n"); r.code != 0 || len(lines) != 6 || strings.Contains(r.stdout, "running") {
+	if lines := strings.Split(strings.TrimSpace(r.stdout), "\n"); r.code != 0 || len(lines) != 6 ||
+		strings.Contains(r.stdout, "running") {
 		t.Errorf("%s %s", r.stdout, r.stderr)
 	}
 	if left := book.pending[chapterDrills]; len(left) > 0 {
@@ -200,7 +210,8 @@ func TestDrills_RequireOptIn(t *testing.T) {
 	c := newCluster(t)
 	c.fleetctl("drill", "run", "leader-loss", "--yes").expectError(t, fleet.ExitConflict, "0 of 1 voters left")
 	var d fleet.Drill
-	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil, apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
+	if err := c.client().Do(t.Context(), "POST", "/v1/drills", nil,
+		apiv1.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &d); err != nil {
 		t.Fatal(err)
 	}
 	err := c.client().Do(t.Context(), "POST", "/v1/cluster/members/m1/crash", nil, apiv1.MemberCrash{Drill: d.ID}, nil)

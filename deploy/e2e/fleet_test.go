@@ -155,7 +155,9 @@ func newEdgeClient(t *testing.T, host fleet.HostName, edge string, roots *x509.C
 		TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true,
 	}
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return edgeClient{string(host), edge, &http.Client{Transport: transport, Timeout: 30 * time.Second, CheckRedirect: noRedirect}}
+	return edgeClient{
+		string(host), edge, &http.Client{Transport: transport, Timeout: 30 * time.Second, CheckRedirect: noRedirect},
+	}
 }
 
 // get requests a path over HTTPS on port 8443 or HTTP on port 8080.

@@ -50,9 +50,16 @@ func (a *hostScenario) disconnect() { a.api.block(); a.nats.block() }
 func (a *hostScenario) reconnect()  { a.api.unblock(); a.nats.unblock() }
 
 // dial opens a TLS connection for name to a node.
-func (a *hostScenario) dial(t *testing.T, e *runningEdge, name fleet.HostName, cache tls.ClientSessionCache) (*tls.Conn, error) {
+func (a *hostScenario) dial(
+	t *testing.T, e *runningEdge, name fleet.HostName, cache tls.ClientSessionCache,
+) (*tls.Conn, error) {
 	t.Helper()
-	d := tls.Dialer{Config: &tls.Config{ServerName: string(name), RootCAs: a.roots, ClientSessionCache: cache, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS12}}
+	d := tls.Dialer{
+		Config: &tls.Config{
+			ServerName: string(name), RootCAs: a.roots, ClientSessionCache: cache, NextProtos: []string{"http/1.1"},
+			MinVersion: tls.VersionTLS12,
+		},
+	}
 	c, err := d.DialContext(t.Context(), "tcp", e.at(8443))
 	if err != nil {
 		return nil, err
@@ -70,7 +77,9 @@ func (a *hostScenario) resumes(t *testing.T, e *runningEdge, cache tls.ClientSes
 	}
 	defer func() { _ = conn.Close() }()
 	// Tickets arrive after the handshake, so read a response to receive them.
-	_, _ = fmt.Fprintf(conn, "GET /session HTTP/1.1\r\nHost: %s\r\nUser-Agent: edgefleet-e2e/1.0\r\nAccept: */*\r\nConnection: close\r\n\r\n", a.host)
+	_, _ = fmt.Fprintf(conn,
+		"GET /session HTTP/1.1\r\nHost: %s\r\nUser-Agent: edgefleet-e2e/1.0\r\nAccept: */*\r\nConnection: close\r\n\r\n",
+		a.host)
 	if b, err := io.ReadAll(conn); err != nil || !strings.Contains(string(b), "saw GET /session") {
 		t.Fatalf("%s: %v %q", e.id, err, b)
 	}
@@ -107,7 +116,10 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 	tx := loaded.State.Write()
 	change(tx)
 	tx.Commit()
-	if _, err := backup.Write(&changed, backup.Source{View: loaded.State.Read(), Term: loaded.Envelope.Term, Member: loaded.Envelope.Member, Keys: loaded.Keys, Now: time.Now()}); err != nil {
+	if _, err := backup.Write(&changed, backup.Source{
+		View: loaded.State.Read(), Term: loaded.Envelope.Term, Member: loaded.Envelope.Member, Keys: loaded.Keys,
+		Now: time.Now(),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
@@ -133,7 +145,10 @@ func (a *hostScenario) restoreFromBackup(t *testing.T, change func(*state.Tx), m
 func TestHosts_RestoreAndStolenNode(t *testing.T) {
 	t.Parallel()
 	f := sharedFleet(t)
-	a := &hostScenario{proxiedCluster: newProxiedCluster(t, f, "www.restored.example", "5m"), fleet: f, roots: loadPool(t, f.ACMERoots), deleted: "gone.restored.example", late: "late.restored.example"}
+	a := &hostScenario{
+		proxiedCluster: newProxiedCluster(t, f, "www.restored.example", "5m"), fleet: f,
+		roots: loadPool(t, f.ACMERoots), deleted: "gone.restored.example", late: "late.restored.example",
+	}
 	a.protect(t, f, a.deleted)
 	a.claim(t, f, a.late)
 	ok := t.Run("deletion completes after restore", a.testRestoreDuringDeletion)
@@ -145,11 +160,14 @@ func TestHosts_RestoreAndStolenNode(t *testing.T) {
 }
 
 func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
-	if _, err := a.operator.CreateTenant(t.Context(), apiv1.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
+	if _, err := a.operator.CreateTenant(t.Context(),
+		apiv1.TenantCreate{ID: "rival", Name: "Rival", Form: fleet.SecurityEdge}); err != nil {
 		t.Fatal(err)
 	}
 	claim := func() (apiv1.HostView, error) {
-		in := apiv1.HostCreate{Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock}
+		in := apiv1.HostCreate{
+			Name: string(a.deleted), Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}, Mode: fleet.ModeBlock,
+		}
 		return a.operator.CreateHost(t.Context(), "rival", in)
 	}
 	before, err := a.show(t, a.deleted)
@@ -162,7 +180,8 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	}
 	a.disconnect()
 	a.fleet.setDNS(t, string(a.deleted), "A")
-	if err := a.tenant.DeleteHost(t.Context(), proxiedTenant, a.deleted, client.DeleteHostOptions{}, client.IfMatchAny()); err != nil {
+	if err := a.tenant.DeleteHost(t.Context(), proxiedTenant, a.deleted, client.DeleteHostOptions{},
+		client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
 	checkReserved := func(when string) {
@@ -204,7 +223,8 @@ func (a *hostScenario) testRestoreDuringDeletion(t *testing.T) {
 	if got := a.addresses(t); len(got) > 0 {
 		t.Errorf("label of the deleted host resolves to %v", got)
 	}
-	if err := a.operator.DeleteHost(t.Context(), "rival", a.deleted, client.DeleteHostOptions{}, client.IfMatchAny()); err != nil {
+	if err := a.operator.DeleteHost(t.Context(), "rival", a.deleted, client.DeleteHostOptions{},
+		client.IfMatchAny()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -346,8 +366,13 @@ func (a *hostScenario) flood(t *testing.T, n int) {
 // pebbleStatus returns a certificate's status at the CA, Valid or Revoked, and the revocation reason.
 func (a *hostScenario) pebbleStatus(t *testing.T, cert *x509.Certificate) (status string, reason int) {
 	t.Helper()
-	u := strings.TrimSuffix(strings.Replace(a.fleet.acmeDirectory(t), ":14000", ":15000", 1), "/dir") + "/cert-status-by-serial/" + cert.SerialNumber.Text(16)
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: loadPool(t, filepath.Join(a.fleet.dir, "pebble/ca.pem")), MinVersion: tls.VersionTLS12}}
+	u := strings.TrimSuffix(strings.Replace(a.fleet.acmeDirectory(t), ":14000", ":15000", 1), "/dir") +
+		"/cert-status-by-serial/" + cert.SerialNumber.Text(16)
+	transport := &http.Transport{
+		TLSClientConfig: &tls.Config{
+			RootCAs: loadPool(t, filepath.Join(a.fleet.dir, "pebble/ca.pem")), MinVersion: tls.VersionTLS12,
+		},
+	}
 	defer transport.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()

@@ -24,7 +24,9 @@ func (f *devFleet) addHost(t *testing.T, name fleet.HostName, origin string) api
 }
 
 // awaitHost waits until the host's observed state satisfies ok.
-func (f *devFleet) awaitHost(t *testing.T, name fleet.HostName, state string, ok func(fleet.HostObserved) bool) fleet.HostObserved {
+func (f *devFleet) awaitHost(
+	t *testing.T, name fleet.HostName, state string, ok func(fleet.HostObserved) bool,
+) fleet.HostObserved {
 	t.Helper()
 	c := f.tenant(t)
 	var last apiv1.HostView
@@ -83,12 +85,14 @@ func TestHTTP01(t *testing.T) {
 		t.Fatalf("%d edges", len(clients))
 	}
 	for _, v := range clients {
-		if status, body, err := v.get(t.Context(), "https", "/hello"); err != nil || status != http.StatusOK || !strings.Contains(body, "origin of "+string(name)) {
+		if status, body, err := v.get(t.Context(), "https", "/hello"); err != nil || status != http.StatusOK ||
+			!strings.Contains(body, "origin of "+string(name)) {
 			t.Errorf("%s: %d %q %v", v.edge, status, body, err)
 		}
 		const unknown = "/.well-known/acme-challenge/of-the-customers-own-client"
 		for _, scheme := range []string{"http", "https"} {
-			if status, body, err := v.get(t.Context(), scheme, unknown); err != nil || status != http.StatusOK || !strings.Contains(body, "saw GET "+unknown) {
+			if status, body, err := v.get(t.Context(), scheme, unknown); err != nil || status != http.StatusOK ||
+				!strings.Contains(body, "saw GET "+unknown) {
 				t.Errorf("%s: an unknown token over %s: %d %q %v", v.edge, scheme, status, body, err)
 			}
 		}
@@ -112,7 +116,8 @@ func (f *devFleet) checkAudit(t *testing.T, name fleet.HostName) {
 		}
 		seen = append(seen, e.Operation+" "+e.Object)
 		var order fleet.Order
-		if e.Operation == "order_put" && (json.Unmarshal(e.After, &order) != nil || order.Challenge != fleet.ChallengeHTTP01 || order.Problem != "") {
+		if e.Operation == "order_put" && (json.Unmarshal(e.After, &order) != nil ||
+			order.Challenge != fleet.ChallengeHTTP01 || order.Problem != "") {
 			t.Errorf("order %s", e.After)
 		}
 	}
@@ -146,10 +151,13 @@ func (f *devFleet) checkEvents(t *testing.T, name fleet.HostName, clients []edge
 		if e.Host != name || e.Status != fleet.Blocked || string(e.NodeID) != f.Edges[i].ID {
 			t.Errorf("event %+v", e)
 		}
-		if out := f.must(t, "rule", "explain", "--curl", "curl 'https://"+string(name)+attack(page)+"'"); !strings.Contains(out, "blocked") || !strings.Contains(out, e.Rules[0].ID) {
+		if out := f.must(t, "rule", "explain", "--curl",
+			"curl 'https://"+string(name)+attack(page)+"'"); !strings.Contains(out, "blocked") ||
+			!strings.Contains(out, e.Rules[0].ID) {
 			t.Errorf("rule explain output: %s", out)
 		}
-		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, " added; ") || !strings.Contains(out, "suppresses findings in") {
+		if out := f.must(t, "event", "mark-fp", string(e.ID)); !strings.Contains(out, " added; ") ||
+			!strings.Contains(out, "suppresses findings in") {
 			t.Errorf("mark-fp output: %s", out)
 		}
 		eventually(t, "the false positive passes", func() bool {
@@ -176,7 +184,9 @@ func TestHost_WrongDNSRecords(t *testing.T) {
 		t.Errorf("status %s, phase %s, challenge %q", o.Status, o.Phase, o.Challenge)
 	}
 	f.setDNS(t, traffic.Name, "A", "192.0.2.7")
-	o = f.awaitHost(t, name, "reporting the wrong address", func(o fleet.HostObserved) bool { return o.Routing.Reason == fleet.ReasonDNSWrongTarget })
+	o = f.awaitHost(t, name, "reporting the wrong address", func(o fleet.HostObserved) bool {
+		return o.Routing.Reason == fleet.ReasonDNSWrongTarget
+	})
 	checkCondition(t, o.Routing, "set "+traffic.Name+" CNAME "+traffic.Value, "192.0.2.7")
 
 	f.setDNS(t, traffic.Name, "A")
@@ -185,7 +195,8 @@ func TestHost_WrongDNSRecords(t *testing.T) {
 	if _, err := f.tenant(t).CheckHost(t.Context(), f.Tenant, name); err != nil {
 		t.Error(err)
 	}
-	if o = f.awaitHost(t, name, "active", isActive); o.Challenge != fleet.ChallengeDNS01 || o.Ownership.Action+o.Routing.Action != "" {
+	if o = f.awaitHost(t, name, "active", isActive); o.Challenge != fleet.ChallengeDNS01 ||
+		o.Ownership.Action+o.Routing.Action != "" {
 		t.Errorf("%+v", o)
 	}
 	for _, v := range f.edgeClients(t, name) {
@@ -196,7 +207,8 @@ func TestHost_WrongDNSRecords(t *testing.T) {
 // checkCondition verifies the required action and the observation in a waiting condition.
 func checkCondition(t *testing.T, c fleet.Condition, action, observed string) {
 	t.Helper()
-	if c.Action != action || !strings.Contains(c.Message, observed) || c.State != fleet.ConditionWaiting || c.NextCheck.IsZero() {
+	if c.Action != action || !strings.Contains(c.Message, observed) || c.State != fleet.ConditionWaiting ||
+		c.NextCheck.IsZero() {
 		t.Errorf("condition %+v; want action %q and a message with %q", c, action, observed)
 	}
 }

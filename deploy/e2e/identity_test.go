@@ -47,7 +47,8 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 		words   []string
 	}{
 		{
-			"the identity of another cluster", func(t *testing.T) { borrow(t, other.path("identity"), ours.path("identity")) },
+			"the identity of another cluster",
+			func(t *testing.T) { borrow(t, other.path("identity"), ours.path("identity")) },
 			fleet.ExitDenied,
 			[]string{"member certificate was not issued by cluster", "join again with a new token"},
 		},
@@ -57,7 +58,8 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 			[]string{ours.data(), "the log in", "directories of two clusters were mixed"},
 		},
 		{
-			"cluster.json of another cluster", func(t *testing.T) { borrow(t, other.path("cluster.json"), ours.path("cluster.json")) },
+			"cluster.json of another cluster",
+			func(t *testing.T) { borrow(t, other.path("cluster.json"), ours.path("cluster.json")) },
 			fleet.ExitDenied,
 			[]string{"member certificate was not issued by cluster", "join again"},
 		},
@@ -66,7 +68,8 @@ func TestMember_RejectsMismatchedDataDir(t *testing.T) {
 			write(t, ours.path("cluster.json"), `{"cluster":`)
 		}, fleet.ExitFailure, []string{ours.path("cluster.json"), "is corrupt", "move", "aside", "join again"}},
 		{
-			"missing cluster.json", func(t *testing.T) { rename(t, ours.path("cluster.json"), ours.path("cluster.json.own")) },
+			"missing cluster.json",
+			func(t *testing.T) { rename(t, ours.path("cluster.json"), ours.path("cluster.json.own")) },
 			fleet.ExitNotFound,
 			[]string{ours.data(), "contains no member", "controlplane init", "controlplane join"},
 		},
@@ -130,7 +133,8 @@ func TestInitAndJoin_RequireEmptyDirectory(t *testing.T) {
 		}
 		write(t, m.path("thesis.txt"), "user data")
 		m.controlplane("init").expectError(t, fleet.ExitConflict, m.data(), "not empty", "init requires an empty directory")
-		m.controlplane("join", join...).expectError(t, fleet.ExitConflict, m.data(), "not empty", "join requires an empty directory")
+		m.controlplane("join", join...).expectError(t, fleet.ExitConflict, m.data(), "not empty",
+			"join requires an empty directory")
 		if got := string(read(t, m.path("thesis.txt"))); got != "user data" {
 			t.Errorf("file content changed to %q", got)
 		}
@@ -139,8 +143,10 @@ func TestInitAndJoin_RequireEmptyDirectory(t *testing.T) {
 	t.Run("twice", func(t *testing.T) {
 		c := c.forTest(t)
 		c.checkUnchanged(func() {
-			c.controlplane("init").expectError(t, fleet.ExitConflict, c.data(), "already contains member m1 of cluster", "controlplane run", "another data_dir")
-			c.controlplane("join", join...).expectError(t, fleet.ExitConflict, c.data(), "already contains member m1 of cluster", "another data_dir")
+			c.controlplane("init").expectError(t, fleet.ExitConflict, c.data(), "already contains member m1 of cluster",
+				"controlplane run", "another data_dir")
+			c.controlplane("join", join...).expectError(t, fleet.ExitConflict, c.data(),
+				"already contains member m1 of cluster", "another data_dir")
 		})
 	})
 	t.Run("init with missing settings", func(t *testing.T) {
@@ -179,12 +185,14 @@ func TestMember_ReportsMissingKEK(t *testing.T) {
 				t.Errorf("missing warning in log: %s", c.log)
 			}
 			r := c.fleetctl("cluster", "check")
-			if line := lineWith(r.stdout, "key-encryption key"); r.code != fleet.ExitFailure || !strings.Contains(line, "fail") || !strings.Contains(line, "m1") || !strings.Contains(line, "set kek_file") {
+			if line := lineWith(r.stdout, "key-encryption key"); r.code != fleet.ExitFailure ||
+				!strings.Contains(line, "fail") || !strings.Contains(line, "m1") || !strings.Contains(line, "set kek_file") {
 				t.Errorf("exit code %d, check output %q", r.code, line)
 			}
 			c.checkUnchanged(func() {
 				for _, args := range [][]string{{"node", "join-token"}, {"cluster", "join-token"}} {
-					c.fleetctl(args...).expectError(t, fleet.ExitFailure, "no key-encryption key", "set kek_file", "another member")
+					c.fleetctl(args...).expectError(t, fleet.ExitFailure, "no key-encryption key", "set kek_file",
+						"another member")
 				}
 				if _, err := c.enroll(nodeToken, "n1", time.Now()); fleet.KindOf(err).Name != "sealed" {
 					t.Errorf("enroll: got %v, want a sealed error", err)

@@ -49,10 +49,16 @@ func TestJoinToken_Rejected(t *testing.T) {
 		{"garbage", "garbage", fleet.ExitFailure, []string{"not of the form efn1.", fresh}},
 		{"truncated", node[:len(node)-10], fleet.ExitFailure, []string{"is truncated", fresh}},
 		{"member token", member, fleet.ExitFailure, []string{"control-plane member's join token", fresh}},
-		{"member token with node prefix", strings.Replace(member, "efm1.", "efn1.", 1), fleet.ExitDenied, []string{"not a node join token of this cluster", fresh}},
+		{
+			"member token with node prefix", strings.Replace(member, "efm1.", "efn1.", 1), fleet.ExitDenied,
+			[]string{"not a node join token of this cluster", fresh},
+		},
 		{"expired", expired, fleet.ExitDenied, []string{"expired", fresh}},
 		{"other cluster", foreign, fleet.ExitDenied, []string{c.at(8440), "CA pinned in the join token", fresh}},
-		{"other cluster with local pin", repinned(foreign, pin(node)), fleet.ExitDenied, []string{"not a node join token of this cluster", fresh}},
+		{
+			"other cluster with local pin", repinned(foreign, pin(node)), fleet.ExitDenied,
+			[]string{"not a node join token of this cluster", fresh},
+		},
 	} {
 		t.Run("node: "+tt.name, func(t *testing.T) {
 			c := c.forTest(t)
@@ -73,10 +79,16 @@ func TestJoinToken_Rejected(t *testing.T) {
 		{"none", "", fleet.ExitFailure, []string{"not a member join token", "fleetctl cluster join-token"}},
 		{"garbage", "garbage", fleet.ExitFailure, []string{"not a member join token", "fleetctl cluster join-token"}},
 		{"node token", node, fleet.ExitFailure, []string{"not a member join token", "fleetctl cluster join-token"}},
-		{"node token with member prefix", strings.Replace(node, "efn1.", "efm1.", 1), fleet.ExitDenied, []string{"not a member join token of this cluster", "ask an operator"}},
+		{
+			"node token with member prefix", strings.Replace(node, "efn1.", "efm1.", 1), fleet.ExitDenied,
+			[]string{"not a member join token of this cluster", "ask an operator"},
+		},
 		{"expired", expiredMember, fleet.ExitDenied, []string{"expired", "ask an operator"}},
 		{"other cluster", foreignMember, fleet.ExitDenied, []string{c.at(8440), "CA pinned in the join token", "new token"}},
-		{"other cluster with local pin", repinned(foreignMember, pin(node)), fleet.ExitDenied, []string{"not a member join token of this cluster", "ask an operator"}},
+		{
+			"other cluster with local pin", repinned(foreignMember, pin(node)), fleet.ExitDenied,
+			[]string{"not a member join token of this cluster", "ask an operator"},
+		},
 	} {
 		t.Run("member: "+tt.name, func(t *testing.T) {
 			c := c.forTest(t)
@@ -92,7 +104,8 @@ func TestJoinToken_Rejected(t *testing.T) {
 	t.Run("invalid address", func(t *testing.T) {
 		m := newMember(t, "m2")
 		m.controlplane("join", "--token", member).expectError(t, fleet.ExitFailure, "--address host:port")
-		m.controlplane("join", "--token", member, "--address", m.at(8440)).expectError(t, fleet.ExitFailure, m.at(8440), "cannot be reached", "--address")
+		m.controlplane("join", "--token", member, "--address", m.at(8440)).expectError(t, fleet.ExitFailure, m.at(8440),
+			"cannot be reached", "--address")
 		checkAbsent(t, m.data())
 	})
 	t.Run("used member token", func(t *testing.T) {
@@ -102,7 +115,8 @@ func TestJoinToken_Rejected(t *testing.T) {
 			t.Fatal(r.stderr)
 		}
 		c.checkUnchanged(func() {
-			second.controlplane("join", "--address", c.at(8440), "--token", member).expectError(t, fleet.ExitDenied, "was already used", "ask an operator for a new one")
+			second.controlplane("join", "--address", c.at(8440), "--token", member).expectError(t, fleet.ExitDenied,
+				"was already used", "ask an operator for a new one")
 		})
 		checkAbsent(t, second.data())
 	})
@@ -129,7 +143,8 @@ func TestJoinToken_ReplayRejected(t *testing.T) {
 	before := c.specState()
 
 	second := newEdge(t, "n2", c.member)
-	second.run(token).expectError(t, fleet.ExitDenied, "was already used", "fleetctl node join-token", "restart edgesupervisor")
+	second.run(token).expectError(t, fleet.ExitDenied, "was already used", "fleetctl node join-token",
+		"restart edgesupervisor")
 	checkAbsent(t, filepath.Join(second.dir, "data", "identity", "trust.json"))
 
 	// A second supervisor on the same directory must fail without trying to enroll.
@@ -169,7 +184,8 @@ func (c cluster) enroll(token string, id fleet.NodeID, sent time.Time) (*node, e
 	c.noError(err)
 	n := &node{}
 	n.EnrollResponse, err = first.Internal().EnrollNode(c.t.Context(), fleet.EnrollRequest{
-		Token: token, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, id[len(id)-1]})}, Sent: sent,
+		Token: token, Node: id, CSR: string(csr), HPKE: hpke,
+		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, id[len(id)-1]})}, Sent: sent,
 	})
 	if err != nil {
 		return nil, err
@@ -239,7 +255,8 @@ func TestClockSkew(t *testing.T) {
 		c := c.forTest(t)
 		n, err := c.enroll(c.must("node", "join-token"), "n4", time.Now())
 		c.noError(err)
-		err = n.client.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}, nil)
+		err = n.client.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil,
+			fleet.Report{Node: "n1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}, nil)
 		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "can only report for itself") {
 			t.Errorf("got %v", err)
 		}
@@ -278,6 +295,9 @@ func (c cluster) join(token string, sent time.Time) error {
 	ip := testenv.LoopbackIP()
 	return first.Do(c.t.Context(), http.MethodPost, "/v1/cluster/join", nil, apiv1.MemberJoin{
 		Token: token, CSR: csrs[0], APICSR: csrs[1], Sent: sent,
-		Member: fleet.Member{ID: "m9", Raft: ip + ":8441", API: ip + ":8440", NATS: ip + ":8442", NATSRoute: ip + ":8443", DNS: ip + ":8053", Format: command.Format},
+		Member: fleet.Member{
+			ID: "m9", Raft: ip + ":8441", API: ip + ":8440", NATS: ip + ":8442", NATSRoute: ip + ":8443",
+			DNS: ip + ":8053", Format: command.Format,
+		},
 	}, nil)
 }

@@ -29,7 +29,9 @@ func (m *member) kekStatus() apiv1.KEKStatus {
 
 // allHaveKEKs reports whether there are n members and each has exactly the named keys.
 func allHaveKEKs(s apiv1.KEKStatus, n int, names ...string) bool {
-	return len(s.Members) == n && !slices.ContainsFunc(s.Members, func(m apiv1.KEKMember) bool { return !slices.Equal(m.Keys, names) })
+	return len(s.Members) == n && !slices.ContainsFunc(s.Members, func(m apiv1.KEKMember) bool {
+		return !slices.Equal(m.Keys, names)
+	})
 }
 
 // kekNames parses the output of controlplane kek and returns the key names, oldest first.
@@ -52,7 +54,8 @@ func (l *runbookEnv) rotateKEK() {
 	}
 	newest := both[1]
 	l.escrow, l.oldKEK = string(read(l.t, l.m1.kek)), old
-	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict || !strings.Contains(res.stderr, "controlplane kek add") {
+	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict ||
+		!strings.Contains(res.stderr, "controlplane kek add") {
 		l.t.Errorf("rotate before any member loaded the key: %d %s", res.code, res.stderr)
 	}
 	r.mustRun("systemctl restart edgefleet-controlplane")
@@ -62,7 +65,8 @@ func (l *runbookEnv) rotateKEK() {
 	})
 	l.m1.must("cluster", "transfer-leader", "--to", "m1")
 	awaitLeader(l.t, l.m1)
-	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict || !strings.Contains(res.stderr, newest+" is not on every member: m2, m3") {
+	if res := l.m1.fleetctl("cluster", "kek", "rotate"); res.code != fleet.ExitConflict ||
+		!strings.Contains(res.stderr, newest+" is not on every member: m2, m3") {
 		l.t.Errorf("rotate while two members lack the key: %d %s", res.code, res.stderr)
 	}
 	for _, m := range others {
@@ -70,13 +74,18 @@ func (l *runbookEnv) rotateKEK() {
 		m.stop()
 		m.launch()
 		eventually(l.t, m.id+" has loaded both", func() bool {
-			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m.id && slices.Equal(k.Keys, both) })
+			i := slices.IndexFunc(l.m1.kekStatus().Members, func(k apiv1.KEKMember) bool {
+				return string(k.Member) == m.id && slices.Equal(k.Keys, both)
+			})
 			return i >= 0
 		})
 	}
 	r.expectContains(r.mustRun("fleetctl cluster kek show"), old+" is active; no secrets await re-encryption")
 	r.expectContains(r.mustRun(`fleetctl cluster kek rotate --reason "yearly"`), newest+" is active")
-	eventually(l.t, "every secret is re-encrypted", func() bool { s := l.m1.kekStatus(); return s.ActiveKey == newest && s.Waiting == 0 })
+	eventually(l.t, "every secret is re-encrypted", func() bool {
+		s := l.m1.kekStatus()
+		return s.ActiveKey == newest && s.Waiting == 0
+	})
 	r.mustRun("fleetctl cluster snapshot save after-the-rotation.snapshot")
 	r.mustRun("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
 	for _, m := range others {
@@ -99,8 +108,10 @@ func (l *runbookEnv) rotateKEK() {
 func (l *runbookEnv) checkOldKEKRequired() {
 	l.t.Helper()
 	snapshot := filepath.Join(l.dir, "edgefleet.snapshot")
-	res := l.m1.controlplane("init", "--from-snapshot", snapshot, "--recovery-key", filepath.Join(l.dir, "recovery.key"), "--yes")
-	if res.code != fleet.ExitDenied || !strings.Contains(res.stderr, l.oldKEK) || !strings.Contains(res.stderr, "from escrow") {
+	res := l.m1.controlplane("init", "--from-snapshot", snapshot, "--recovery-key",
+		filepath.Join(l.dir, "recovery.key"), "--yes")
+	if res.code != fleet.ExitDenied || !strings.Contains(res.stderr, l.oldKEK) ||
+		!strings.Contains(res.stderr, "from escrow") {
 		l.t.Errorf("restore without the old key: %d %s", res.code, res.stderr)
 	}
 	if _, err := os.Stat(l.m1.data()); !os.IsNotExist(err) {
@@ -122,7 +133,9 @@ func (d *loadedFleet) kekStatus() (s apiv1.KEKStatus) {
 
 func (d *loadedFleet) awaitKEKs(names ...string) {
 	d.t.Helper()
-	eventually(d.t, "every member has "+strings.Join(names, " and "), func() bool { return allHaveKEKs(d.kekStatus(), 3, names...) })
+	eventually(d.t, "every member has "+strings.Join(names, " and "), func() bool {
+		return allHaveKEKs(d.kekStatus(), 3, names...)
+	})
 }
 
 func TestKEK_RotationUnderTraffic(t *testing.T) {
@@ -134,7 +147,8 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 	s := d.startCapture(collector)
 	members := []string{"m1", "m2", "m3"}
 	dir := t.TempDir()
-	first, before, after, last := filepath.Join(dir, "first.snapshot"), filepath.Join(dir, "before.snapshot"), filepath.Join(dir, "after.snapshot"), filepath.Join(dir, "last.snapshot")
+	first, before, after, last := filepath.Join(dir, "first.snapshot"), filepath.Join(dir, "before.snapshot"),
+		filepath.Join(dir, "after.snapshot"), filepath.Join(dir, "last.snapshot")
 	s.provision()
 	s.sendCustomerSecrets()
 	d.ctl("cluster", "snapshot", "save", first)
@@ -150,12 +164,17 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 		d.do("kill", m)
 		d.do("start", m)
 		eventually(t, m+" has both keys", func() bool {
-			return slices.ContainsFunc(d.kekStatus().Members, func(k apiv1.KEKMember) bool { return string(k.Member) == m && slices.Equal(k.Keys, both) })
+			return slices.ContainsFunc(d.kekStatus().Members, func(k apiv1.KEKMember) bool {
+				return string(k.Member) == m && slices.Equal(k.Keys, both)
+			})
 		})
 	}
 	d.awaitKEKs(both...)
 	d.ctl("cluster", "kek", "rotate")
-	eventually(t, "every secret is re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
+	eventually(t, "every secret is re-encrypted", func() bool {
+		k := d.kekStatus()
+		return k.ActiveKey == newest && k.Waiting == 0
+	})
 
 	// Remove the old key from all members and restart them together.
 	for _, m := range members {
@@ -171,7 +190,8 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 
 	// An older backup needs the old key, and the error names it.
 	restore := []string{"cluster", "snapshot", "restore", before, "--recovery-key", d.recovery, "--yes"}
-	if r := run(t, "fleetctl", d.env(), restore...); r.code != fleet.ExitDenied || !strings.Contains(r.stderr, old) || !strings.Contains(r.stderr, "from escrow") {
+	if r := run(t, "fleetctl", d.env(), restore...); r.code != fleet.ExitDenied || !strings.Contains(r.stderr, old) ||
+		!strings.Contains(r.stderr, "from escrow") {
 		t.Errorf("without the old key: %d %s", r.code, r.stderr)
 	}
 	for _, m := range members {
@@ -182,7 +202,10 @@ func TestKEK_RotationUnderTraffic(t *testing.T) {
 	d.awaitKEKs(both...)
 	d.ctl(restore...)
 	d.checkPropagation(1)
-	eventually(t, "the restored secrets are re-encrypted", func() bool { k := d.kekStatus(); return k.ActiveKey == newest && k.Waiting == 0 })
+	eventually(t, "the restored secrets are re-encrypted", func() bool {
+		k := d.kekStatus()
+		return k.ActiveKey == newest && k.Waiting == 0
+	})
 	d.checkTraffic()
 
 	// After the failures, rotation and restore, no secret may have leaked.
@@ -208,7 +231,8 @@ func (d *loadedFleet) checkDecrypts(snapshot, file string) {
 	v := loaded.State.Read()
 	certificates, entries := slices.Collect(v.Certificates()), v.EntriesBelow("")
 	if len(certificates) == 0 || len(entries) == 0 {
-		d.t.Errorf("got %d certificates and %d ACME account entries, want at least one of each", len(certificates), len(entries))
+		d.t.Errorf("got %d certificates and %d ACME account entries, want at least one of each",
+			len(certificates), len(entries))
 	}
 	for _, c := range certificates {
 		if _, err := kek.Open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation)); err != nil {
@@ -252,7 +276,8 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 		m := newMember(t, id)
 		write(t, m.kek, keys)
 		m.configure("raft_timeout: 500ms")
-		if r := m.controlplane("join", "--address", m1.at(8440), "--token", m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
+		if r := m.controlplane("join", "--address", m1.at(8440), "--token",
+			m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
 			t.Fatal(r.stderr)
 		}
 		m.launch()
@@ -266,13 +291,16 @@ func TestKEK_JoinAfterRotation(t *testing.T) {
 	})
 	m3 := join("m3", first)
 	eventually(t, "m3 exits", func() bool { return !m3.running() })
-	if err := m3.wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") || !strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
+	if err := m3.wait(); err == nil || !strings.Contains(m3.log.String(), "does not decrypt the secrets of cluster") ||
+		!strings.Contains(m3.log.String(), "encrypted with "+both[1]) {
 		t.Errorf("m3 exited with %v: %s", err, m3.log)
 	}
 	if r := m1.fleetctl("cluster", "kek", "rotate"); r.code != fleet.ExitConflict {
 		t.Errorf("rotate to the active key: %d %s", r.code, r.stderr)
 	}
-	for word, args := range map[string][]string{"cannot be dropped": {both[1], "--yes"}, "does not contain key": {both[0], "--yes"}, "use --yes": {both[1]}} {
+	for word, args := range map[string][]string{
+		"cannot be dropped": {both[1], "--yes"}, "does not contain key": {both[0], "--yes"}, "use --yes": {both[1]},
+	} {
 		r := run(t, "controlplane", nil, append([]string{"kek", "drop", "--file", m1.kek}, args...)...)
 		if r.code == fleet.ExitOK || !strings.Contains(r.stderr, word) || !slices.Equal(kek("list"), both[1:]) {
 			t.Errorf("drop %q: %d %s", args, r.code, r.stderr)
@@ -291,7 +319,8 @@ func TestKEK_MemberOfflineDuringRotation(t *testing.T) {
 	m1.start()
 	write(t, m2.kek, string(read(t, m1.kek)))
 	m2.configure("raft_timeout: 500ms\nnonvoter: true") // m1 keeps a quorum without it
-	if r := m2.controlplane("join", "--address", m1.at(8440), "--token", m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
+	if r := m2.controlplane("join", "--address", m1.at(8440), "--token",
+		m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
 		t.Fatal(r.stderr)
 	}
 	has := func(names ...string) func() bool {
@@ -343,14 +372,17 @@ func TestKEK_FileMissing(t *testing.T) {
 	key := string(read(t, m1.kek))
 	write(t, m2.kek, key)
 	m2.configure("raft_timeout: 500ms", "log_level: info")
-	if r := m2.controlplane("join", "--address", m1.at(8440), "--token", m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
+	if r := m2.controlplane("join", "--address", m1.at(8440), "--token",
+		m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
 		t.Fatal(r.stderr)
 	}
 	m2.launch()
 	name := kekNames(run(t, "controlplane", nil, "kek", "list", "--file", m1.kek).stdout)
 	has := func(keys ...string) func() bool {
 		return func() bool {
-			i := slices.IndexFunc(m1.kekStatus().Members, func(k apiv1.KEKMember) bool { return k.Member == "m2" && slices.Equal(k.Keys, keys) })
+			i := slices.IndexFunc(m1.kekStatus().Members, func(k apiv1.KEKMember) bool {
+				return k.Member == "m2" && slices.Equal(k.Keys, keys)
+			})
 			return i >= 0
 		}
 	}
@@ -374,7 +406,8 @@ func TestKEK_FileMissing(t *testing.T) {
 		eventually(t, "m2 runs without its key, "+desc, has())
 		eventually(t, "m2 is ready and reports the missing key", func() bool {
 			status, body := m2.ready()
-			return status == 200 && strings.Contains(body, m2.kek) && strings.Contains(body, "copy the key from another member")
+			return status == 200 && strings.Contains(body, m2.kek) && strings.Contains(body,
+				"copy the key from another member")
 		})
 		eventually(t, "a tenant is added", func() bool { return m1.fleetctl("tenant", "add", desc).code == fleet.ExitOK })
 		eventually(t, "the log reports the missing key, "+desc, func() bool {
@@ -396,12 +429,17 @@ func TestKEK_FileMissing(t *testing.T) {
 			status, body := m.ready()
 			return status == 200 && strings.Contains(body, m.kek) && strings.Contains(body, "which a restart would lose")
 		})
-		eventually(t, desc+" logs a warning", func() bool { return strings.Contains(m.log.String(), "do not restart this member") })
-		eventually(t, "a join token is created", func() bool { return m1.fleetctl("node", "join-token").code == fleet.ExitOK })
+		eventually(t, desc+" logs a warning", func() bool {
+			return strings.Contains(m.log.String(), "do not restart this member")
+		})
+		eventually(t, "a join token is created", func() bool {
+			return m1.fleetctl("node", "join-token").code == fleet.ExitOK
+		})
 		if m == m1 {
 			r.expectContains(r.tryRun("fleetctl cluster check").stdout, "key-encryption key", "which a restart would lose")
 			r.expectContains(r.mustRun("fleetctl cluster kek show"), name[0]+" is active")
-			r.expectContains(r.curl("http://"+m1.at(8444)+"/metrics"), "edgefleet_kek_loaded 1", "edgefleet_kek_provider_up 0")
+			r.expectContains(r.curl("http://"+m1.at(8444)+"/metrics"), "edgefleet_kek_loaded 1",
+				"edgefleet_kek_provider_up 0")
 		}
 		write(t, m.kek, key)
 		eventually(t, desc+" clears the warning", func() bool {

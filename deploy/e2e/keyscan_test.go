@@ -22,14 +22,32 @@ import (
 
 // allowedSecrets lists the only locations where secrets may appear. An unused entry fails the test.
 var allowedSecrets = []keyscan.Allowed{
-	{Path: "config/m*.kek", Classes: []string{classKEK}, Reason: "kek_file: each member's copy, mode 0600, outside the data directory"},
+	{
+		Path: "config/m*.kek", Classes: []string{classKEK},
+		Reason: "kek_file: each member's copy, mode 0600, outside the data directory",
+	},
 	{Path: "config/secondary.key", Classes: []string{classTSIG}, Reason: "tsig_key_file"},
 	{Path: "config/n*.token", Classes: []string{classJoinToken}, Reason: "join_token_file: single use, valid for 15 minutes"},
-	{Path: "data/m*/identity/*.key", Classes: []string{classMember}, Reason: "member identity, mode 0600: needed to start unattended"},
-	{Path: "data/m1/operator.token", Classes: []string{classAPIToken}, Reason: "initial operator token, written by init for the operator to remove, mode 0600"},
-	{Path: "releases/signer.key", Classes: []string{classSigner}, Reason: "release signing key of the development fleet, mode 0600"},
-	{Path: "data/m1/recovery.key", Classes: []string{classRecovery}, Reason: "recovery key, written by init for the operator to take offline, mode 0600"},
-	{Path: "data/n*/identity/*.key", Classes: []string{classNode}, Reason: "node identity, mode 0600: needed to start unattended; revoke and rekey if the disk is stolen"},
+	{
+		Path: "data/m*/identity/*.key", Classes: []string{classMember},
+		Reason: "member identity, mode 0600: needed to start unattended",
+	},
+	{
+		Path: "data/m1/operator.token", Classes: []string{classAPIToken},
+		Reason: "initial operator token, written by init for the operator to remove, mode 0600",
+	},
+	{
+		Path: "releases/signer.key", Classes: []string{classSigner},
+		Reason: "release signing key of the development fleet, mode 0600",
+	},
+	{
+		Path: "data/m1/recovery.key", Classes: []string{classRecovery},
+		Reason: "recovery key, written by init for the operator to take offline, mode 0600",
+	},
+	{
+		Path: "data/n*/identity/*.key", Classes: []string{classNode},
+		Reason: "node identity, mode 0600: needed to start unattended; revoke and rekey if the disk is stolen",
+	},
 	{Path: "pebble/*", Classes: []string{keyscan.Unnamed}, Reason: "files of the test CA"},
 }
 
@@ -57,7 +75,9 @@ func (s *secrets) scan() {
 	s.t.Logf("secrets: %v", s.counts)
 	s.awaitCaptures()
 	s.ctl("incident", "open", "the shop is slow", "--severity", "high", "--affects", string(s.Tenant), "--reason", "ticket 9")
-	eventually(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.received("n") && s.receiver.received("in-") })
+	eventually(s.t, "an event and the incident arrived at the webhook", func() bool {
+		return s.receiver.received("n") && s.receiver.received("in-")
+	})
 	eventually(s.t, "a scheduled backup exists", func() bool {
 		backups, err := filepath.Glob(filepath.Join(s.dir, "backups", "*"))
 		return err == nil && len(backups) > 0
@@ -103,7 +123,9 @@ func (s *secrets) search() []keyscan.Finding {
 func (s *secrets) awaitCaptures() {
 	s.t.Helper()
 	// Small bundles are inlined with their manifests. This one is too large for that, so nodes must fetch a blob.
-	large := fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("blocked ", 8<<10)}}
+	large := fleet.RuleSpec{
+		Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("blocked ", 8<<10)},
+	}
 	if _, err := s.operator(s.t).CreateRule(s.t.Context(), s.Tenant, apiv1.RuleCreate{Spec: large}); err != nil {
 		s.t.Fatal(err)
 	}
@@ -115,7 +137,8 @@ func (s *secrets) awaitCaptures() {
 	}()
 	eventually(s.t, "messages of every kind were captured", func() bool {
 		_, kinds = s.tap.captured()
-		return !slices.ContainsFunc([]string{"hd", "poll", "blob", "st", "ev", "_INBOX"}, func(k string) bool { return kinds[k] == 0 })
+		return !slices.ContainsFunc([]string{"hd", "poll", "blob", "st", "ev", "_INBOX"},
+			func(k string) bool { return kinds[k] == 0 })
 	})
 	eventually(s.t, "traces and metrics were pushed", func() bool {
 		return s.collector.has("/v1/traces", "controlplane") && s.collector.has("/v1/metrics", "controlplane", "edgenode")

@@ -40,7 +40,8 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 		t.Helper()
 		eventually(t, "every node responds to an attack with "+http.StatusText(want), func() bool {
 			return !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool {
-				got, _, _ := newEdgeClient(t, f.Host, e.Address, loadPool(t, f.ACMERoots)).get(t.Context(), "https", attack("q"))
+				got, _, _ := newEdgeClient(t, f.Host, e.Address, loadPool(t, f.ACMERoots)).get(t.Context(),
+					"https", attack("q"))
 				return got != want
 			})
 		})
@@ -59,7 +60,8 @@ func TestFleet_BadReleaseAndKillSwitch(t *testing.T) {
 	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "on", "engine", "--reason", "false positives")
 	awaitAttackStatus(http.StatusOK)
 	eventually(t, "the kill switch rollout has succeeded", func() bool {
-		return strings.Contains(lineWith(expectExit(fleet.ExitOK, "fleetctl", "rollout", "history"), "engine on"), "succeeded")
+		return strings.Contains(lineWith(expectExit(fleet.ExitOK, "fleetctl", "rollout", "history"), "engine on"),
+			"succeeded")
 	})
 	expectExit(fleet.ExitOK, "fleetctl", "killswitch", "off", "engine")
 	awaitAttackStatus(http.StatusForbidden)

@@ -85,7 +85,8 @@ type result struct {
 
 // program returns a command for a binary under test, with a minimal environment plus env. out receives its output.
 func program(name string, env []string, out io.Writer, args ...string) localfleet.Command {
-	env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "FLEETCTL_CONFIG=/nonexistent/config.yaml"}, env...)
+	env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "FLEETCTL_CONFIG=/nonexistent/config.yaml"},
+		env...)
 	return localfleet.Command{
 		Name: name + " " + strings.Join(args, " "), Path: filepath.Join(binaries, name), Args: args,
 		Env: env, CleanEnv: true, Output: out,

@@ -57,7 +57,9 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 			t.Fatalf("%s: status %d, want %d", name, status, http.StatusForbidden)
 		}
 	}
-	send(classControl, request.Input{Method: http.MethodGet, URI: "/?q=" + control + "+" + masktest.Marker, Header: http.Header{}})
+	send(classControl, request.Input{
+		Method: http.MethodGet, URI: "/?q=" + control + "+" + masktest.Marker, Header: http.Header{},
+	})
 	for _, c := range slices.Concat(masktest.Cases(0, 2), masktest.Cases(1, 47), masktest.Cases(2, 1009)) {
 		s.addValue(classCustomer, c.Name, []byte(c.Secret))
 		send(c.Name, c.Input)
@@ -104,7 +106,8 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 // sendFrom sends a request from a loopback address and returns the status.
 func (v edgeClient) sendFrom(t *testing.T, ip string, in request.Input) int {
 	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), in.Method, "https://"+net.JoinHostPort(v.host, "8443")+in.URI, bytes.NewReader(in.Body))
+	req, err := http.NewRequestWithContext(t.Context(), in.Method, "https://"+net.JoinHostPort(v.host, "8443")+in.URI,
+		bytes.NewReader(in.Body))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -218,7 +218,10 @@ func (m *member) client() *client.Client {
 
 func (m *member) clientWith(reads client.ReadOptions) *client.Client {
 	m.t.Helper()
-	c, err := client.New(client.Options{Addrs: []string{m.at(8440)}, CACert: read(m.t, m.path("api-ca.crt")), Token: m.token(), Timeout: 20 * time.Second, Reads: reads})
+	c, err := client.New(client.Options{
+		Addrs: []string{m.at(8440)}, CACert: read(m.t, m.path("api-ca.crt")), Token: m.token(),
+		Timeout: 20 * time.Second, Reads: reads,
+	})
 	if err != nil {
 		m.t.Fatal(err)
 	}

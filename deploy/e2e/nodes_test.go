@@ -138,7 +138,8 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(copied.dir, "data")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(filepath.Join(copied.dir, "data", "identity"), os.DirFS(filepath.Join(original.dir, "data", "identity"))); err != nil {
+	if err := os.CopyFS(filepath.Join(copied.dir, "data", "identity"),
+		os.DirFS(filepath.Join(original.dir, "data", "identity"))); err != nil {
 		t.Fatal(err)
 	}
 	copied.start("")
@@ -146,24 +147,30 @@ func TestNode_ExpiredIdentityAndCloneDetection(t *testing.T) {
 		n := c.n1()
 		return n.Lock != nil && strings.Contains(n.Lock.Reason, "two machines are reporting")
 	})
-	eventually(t, "both are disconnected", func() bool { return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0) })
+	eventually(t, "both are disconnected", func() bool {
+		return connected(t, original.at(9180))(0) && connected(t, copied.at(9180))(0)
+	})
 }
 
 // poll polls one member over HTTPS with a node's identity. connect tries the identity on NATS.
 func poll(t *testing.T, id *identity.Identity, address string) error {
 	t.Helper()
-	cl, err := client.New(client.Options{Addrs: []string{address}, TLS: mtls.ClientTLS(id.Source, id.API, "", nil), Timeout: 20 * time.Second})
+	cl, err := client.New(client.Options{
+		Addrs: []string{address}, TLS: mtls.ClientTLS(id.Source, id.API, "", nil), Timeout: 20 * time.Second,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = cl.Internal().Poll(t.Context(), fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
+	_, err = cl.Internal().Poll(t.Context(),
+		fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	return err
 }
 
 func connect(t *testing.T, id *identity.Identity, address string) error {
 	t.Helper()
 	tc := mtls.ClientTLS(id.Source, id.Members, mtls.MemberServerName(id.Trust.Cluster), mtls.MembersOnly(id.Trust.Cluster))
-	conn, err := nats.Connect("tls://"+address, nats.Secure(tc), nats.CustomInboxPrefix(id.Trust.Node.InboxPrefix()), nats.MaxReconnects(0))
+	conn, err := nats.Connect("tls://"+address, nats.Secure(tc), nats.CustomInboxPrefix(id.Trust.Node.InboxPrefix()),
+		nats.MaxReconnects(0))
 	if err == nil {
 		conn.Close()
 	}
@@ -193,9 +200,13 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 		ids[e.ID] = id
 	}
 	good, bad := ids[f.Edges[0].ID], ids[f.Edges[1].ID]
-	goodConnected, badConnected := connected(t, f.adminAddresses()[f.Edges[0].ID]), connected(t, f.adminAddresses()[f.Edges[1].ID])
+	goodConnected, badConnected := connected(t, f.adminAddresses()[f.Edges[0].ID]), connected(t,
+		f.adminAddresses()[f.Edges[1].ID])
 	eventually(t, "both nodes are connected", func() bool { return goodConnected(1) && badConnected(1) })
-	op, err := client.New(client.Options{Addrs: []string{f.Members[0].API, f.Members[1].API, f.Members[2].API}, CACert: read(t, f.CACert), Token: f.Token, Timeout: 20 * time.Second})
+	op, err := client.New(client.Options{
+		Addrs: []string{f.Members[0].API, f.Members[1].API, f.Members[2].API}, CACert: read(t, f.CACert),
+		Token: f.Token, Timeout: 20 * time.Second,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -204,7 +215,9 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	}
 	eventually(t, "the revoked node is disconnected", func() bool { return badConnected(0) })
 	survivor := f.Members[2]
-	eventually(t, "the survivor rejects the revoked node", func() bool { return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied) })
+	eventually(t, "the survivor rejects the revoked node", func() bool {
+		return errors.Is(poll(t, bad, survivor.API), fleet.ErrDenied)
+	})
 
 	// Kill two of three members and restart the third.
 	control := devfleet.Control{Dir: f.dir}
@@ -217,7 +230,9 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	bus := strings.Replace(survivor.API, ":8440", ":8442", 1)
-	eventually(t, "the survivor serves the other node", func() bool { return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil })
+	eventually(t, "the survivor serves the other node", func() bool {
+		return poll(t, good, survivor.API) == nil && connect(t, good, bus) == nil
+	})
 	if err := poll(t, bad, survivor.API); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "was revoked") {
 		t.Errorf("poll by the revoked node: got %v, want ErrDenied", err)
 	}
@@ -227,7 +242,8 @@ func TestNode_RevokedWithoutQuorum(t *testing.T) {
 	if !badConnected(0) {
 		t.Error("the revoked node is connected or not running")
 	}
-	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(good.Trust.Node), nil, nil, nil); !errors.Is(err, fleet.ErrUnavailable) {
+	if err := op.Do(t.Context(), http.MethodDelete, "/v1/nodes/"+string(good.Trust.Node), nil, nil,
+		nil); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("write without a quorum: got %v, want ErrUnavailable", err)
 	}
 }
@@ -298,7 +314,8 @@ func TestNode_OlderBuildKeepsSupportedRules(t *testing.T) {
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, reason), "red") {
 		t.Errorf("node show output: %s", r.stdout)
 	}
-	if r := run(t, "edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "failed to load the ruleset of tenant red") {
+	if r := run(t, "edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK ||
+		!strings.Contains(r.stderr, "failed to load the ruleset of tenant red") {
 		t.Errorf("check of the new state with the old worker: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")

@@ -38,7 +38,13 @@ type mtlsOrigin struct {
 
 func newMTLSOrigin(t *testing.T, name string, cert tls.Certificate, clients *x509.CertPool) *mtlsOrigin {
 	t.Helper()
-	o := &mtlsOrigin{t: t, name: name, addr: "127.0.0.1:0", config: &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: clients, MinVersion: tls.VersionTLS13}}
+	o := &mtlsOrigin{
+		t: t, name: name,
+		addr: "127.0.0.1:0", config: &tls.Config{
+			Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: clients,
+			MinVersion: tls.VersionTLS13,
+		},
+	}
 	o.start()
 	t.Cleanup(o.stop)
 	return o
@@ -53,7 +59,8 @@ func (o *mtlsOrigin) start() {
 		o.t.Fatal(err)
 	}
 	o.addr = l.Addr().String()
-	o.server = &http.Server{TLSConfig: o.config, ReadHeaderTimeout: waitTimeout, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	o.server = &http.Server{TLSConfig: o.config, ReadHeaderTimeout: waitTimeout, ErrorLog: slog.NewLogLogger(slog.DiscardHandler,
+		slog.LevelInfo), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = fmt.Fprintf(w, "%s saw %s", o.name, r.TLS.PeerCertificates[0].Subject.CommonName)
 	})}
 	o.done = make(chan error, 1)
@@ -81,7 +88,10 @@ func (f *devFleet) fleetctl(t *testing.T, args ...string) result {
 	for _, m := range f.Members {
 		addrs = append(addrs, m.API)
 	}
-	env := []string{"FLEETCTL_ADDR=" + strings.Join(addrs, ","), "FLEETCTL_CACERT=" + f.CACert, "FLEETCTL_TOKEN=" + f.TenantToken, "FLEETCTL_TENANT=" + string(f.Tenant)}
+	env := []string{
+		"FLEETCTL_ADDR=" + strings.Join(addrs, ","), "FLEETCTL_CACERT=" + f.CACert, "FLEETCTL_TOKEN=" + f.TenantToken,
+		"FLEETCTL_TENANT=" + string(f.Tenant),
+	}
 	return run(t, "fleetctl", env, args...)
 }
 
@@ -162,7 +172,10 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	clients := x509.NewCertPool()
 	clients.AddCert(first.cert)
 	clients.AddCert(second.cert)
-	origins := []*mtlsOrigin{newMTLSOrigin(t, "one", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients), newMTLSOrigin(t, "two", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients)}
+	origins := []*mtlsOrigin{
+		newMTLSOrigin(t, "one", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients),
+		newMTLSOrigin(t, "two", servers.issue(originName, x509.ExtKeyUsageServerAuth), clients),
+	}
 	ca := filepath.Join(dir, "ca.pem")
 	write(t, ca, servers.pem())
 	setClientCert := func(issuer *testCA, name string) {
@@ -193,7 +206,9 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	}
 	eventually(t, "the nodes report the missing client certificate", func() bool {
 		out := f.ejections(t, host, origins[0].url())
-		return len(out) == len(vs) && !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool { return !strings.Contains(out[e.ID], "client_cert") })
+		return len(out) == len(vs) && !slices.ContainsFunc(f.Edges, func(e devfleet.ReadyEdge) bool {
+			return !strings.Contains(out[e.ID], "client_cert")
+		})
 	})
 
 	setClientCert(first, "first")
@@ -208,14 +223,18 @@ func TestOrigins_MutualTLS(t *testing.T) {
 	if len(flow.failed) > 0 {
 		t.Errorf("%d requests failed, first: %s; responses: %v", len(flow.failed), flow.failed[0], flow.seen)
 	}
-	if text := f.must(t, "origin", "health", host); strings.Count(text, "CN=second") != 2 || strings.Contains(text, "CN=first") {
+	if text := f.must(t, "origin", "health", host); strings.Count(text, "CN=second") != 2 ||
+		strings.Contains(text, "CN=first") {
 		t.Errorf("origin health output:\n%s", text)
 	}
 
 	f.must(t, "host", "set", host, "--health-path", "/healthz", "--health-interval", "1s")
 	origins[0].stop()
-	eventually(t, "every node has ejected the origin", func() bool { return len(f.ejections(t, host, origins[0].url())) == len(vs) })
-	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()), "ejected on 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "ejected") {
+	eventually(t, "every node has ejected the origin", func() bool {
+		return len(f.ejections(t, host, origins[0].url())) == len(vs)
+	})
+	if text := f.must(t, "origin", "health", host); !strings.Contains(lineWith(text, origins[0].url()),
+		"ejected on 2 of 2") || strings.Contains(lineWith(text, origins[1].url()), "ejected") {
 		t.Errorf("origin health output:\n%s", text)
 	}
 	for _, v := range vs {

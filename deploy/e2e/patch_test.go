@@ -40,7 +40,8 @@ func newMachine(t *testing.T, m *member, id, root string) *machine {
 	c.system.Install("liba")
 	write(t, filepath.Join(c.system.Work, "ask.sh"), hookScript)
 	c.configure("heartbeat_interval: 1s", "poll_interval: 5s", "log_level: warn", "updates_root_file: "+root,
-		fmt.Sprintf("patch: {dir: %s/patch, root: %s, stop: [sh, %[1]s/ask.sh, stop], start: [sh, %[1]s/ask.sh, start], reboot: [sh, %[1]s/ask.sh, reboot]}", c.system.Work, c.system.Dir))
+		fmt.Sprintf("patch: {dir: %s/patch, root: %s, stop: [sh, %[1]s/ask.sh, stop], start: [sh, %[1]s/ask.sh, start], reboot: [sh, %[1]s/ask.sh, reboot]}",
+			c.system.Work, c.system.Dir))
 	c.start(m.must("node", "join-token"))
 	t.Cleanup(func() {
 		c.kill()
@@ -183,7 +184,8 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 	const sign = "fleetctl release key sign releases.json --key signer1.key"
 	mustShell("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new signer1.key) --online $(fleetctl release key online)")
 	mustShell(sign + " && fleetctl release key root releases.json > root.json")
-	write(t, filepath.Join(r.dir, "policy.json"), `{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "hold_timeout_seconds": 600, "min_requests": 0}`)
+	write(t, filepath.Join(r.dir, "policy.json"),
+		`{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "hold_timeout_seconds": 600, "min_requests": 0}`)
 	mustShell("fleetctl rollout policy default --file policy.json")
 	for _, id := range []string{"n1", "n2"} {
 		p.machines = append(p.machines, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))
@@ -204,9 +206,11 @@ func TestPatchPlan_RollsOutInWaves(t *testing.T) {
 		"openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2", "liba=1.1")
 	mustShell(sign)
 	r.mustRun("fleetctl release publish releases.json")
-	r.expectContains(r.mustRun("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes", "cannot be rolled back")
+	r.expectContains(r.mustRun("fleetctl rollout plan 2027-07-openssl"), "patch plan 2027-07-openssl to 2 nodes",
+		"cannot be rolled back")
 	r.mustRun("fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'")
-	if failed := p.awaitRollout(fleet.NodeRolloutFailed); failed.Cause != fleet.CauseCanaryFailed || !strings.Contains(failed.Detail, "Version '1.1' for 'liba' was not found") {
+	if failed := p.awaitRollout(fleet.NodeRolloutFailed); failed.Cause != fleet.CauseCanaryFailed ||
+		!strings.Contains(failed.Detail, "Version '1.1' for 'liba' was not found") {
 		t.Errorf("got cause %s: %s", failed.Cause, failed.Detail)
 	}
 	r.expectContains(r.mustRun("fleetctl rollout nodes"), "failed")

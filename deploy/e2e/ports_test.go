@@ -83,7 +83,8 @@ func TestNode_PortInUse(t *testing.T) {
 			e := newEdge(t, "n1", &member{ip: testenv.LoopbackIP()})
 			occupy(t, "tcp", e.at(port))
 			// No control plane is running, so the supervisor would hang if it tried to enroll first.
-			e.run("efn1.join-1.c2VjcmV0."+emptyHash).expectError(t, fleet.ExitConflict, setting, e.at(port), "in use by process", "stop it")
+			e.run("efn1.join-1.c2VjcmV0."+emptyHash).expectError(t, fleet.ExitConflict, setting, e.at(port),
+				"in use by process", "stop it")
 			checkAbsent(t, filepath.Join(e.dir, "data", "identity"))
 		})
 	}

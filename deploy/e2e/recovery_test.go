@@ -43,7 +43,10 @@ func newLoadedFleet(t *testing.T, flags ...string) *loadedFleet {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &loadedFleet{devFleet: f, t: t, control: devfleet.Control{Dir: f.dir}, clients: f.edgeClients(t, f.Host), recovery: filepath.Join(home, "recovery.key")}
+	d := &loadedFleet{
+		devFleet: f, t: t, control: devfleet.Control{Dir: f.dir}, clients: f.edgeClients(t, f.Host),
+		recovery: filepath.Join(home, "recovery.key"),
+	}
 	t.Cleanup(func() {
 		if err := f.stop(); err != nil {
 			t.Error(err)
@@ -140,7 +143,9 @@ func (d *loadedFleet) status() apiv1.ClusterStatus {
 func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	d.t.Helper()
 	word := marker("forbidden")
-	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the data loss"}
+	spec := fleet.RuleSpec{
+		Kind: fleet.RuleRegex, Pattern: word, AttackType: fleet.AttackCustom, Comment: "after the data loss",
+	}
 	tenant := d.tenant(d.t)
 	eventually(d.t, "a rule is added", func() bool {
 		_, err := tenant.CreateRule(d.t.Context(), d.Tenant, apiv1.RuleCreate{Spec: spec})
@@ -150,7 +155,8 @@ func (d *loadedFleet) checkPropagation(before uint64) (incarnation uint64) {
 	eventually(d.t, "the rule is live on every node", func() bool {
 		var err error
 		last, err = tenant.GetRulesetStatus(d.t.Context(), d.Tenant, client.RulesetStatusOptions{})
-		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) && last.Live == last.Nodes && len(last.Waiting) == 0
+		return err == nil && last.Version.Incarnation > before && last.Nodes == len(d.clients) &&
+			last.Live == last.Nodes && len(last.Waiting) == 0
 	})
 	for _, v := range d.clients {
 		v.expect(d.t, http.StatusForbidden, "/?say="+word)
@@ -180,7 +186,8 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	d := newLoadedFleet(t)
 	file := filepath.Join(t.TempDir(), "edgefleet.snapshot")
 	d.ctl("cluster", "snapshot", "save", file)
-	if out := d.ctl("cluster", "snapshot", "inspect", file); !strings.Contains(out, "state hash") || !strings.Contains(out, "nodes            2") {
+	if out := d.ctl("cluster", "snapshot", "inspect", file); !strings.Contains(out, "state hash") ||
+		!strings.Contains(out, "nodes            2") {
 		t.Errorf("inspect output:\n%s", out)
 	}
 
@@ -193,7 +200,8 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	}
 	wrong := filepath.Join(t.TempDir(), "wrong.yaml")
 	write(t, wrong, strings.ReplaceAll(string(read(t, d.config("m1"))), "m1.kek", "nobody.kek"))
-	run(t, "controlplane", nil, "init", "--config", wrong, "--from-snapshot", file, "--recovery-key", d.recovery, "--yes").expectError(t, fleet.ExitNotFound, "from escrow")
+	run(t, "controlplane", nil, "init", "--config", wrong, "--from-snapshot", file, "--recovery-key", d.recovery,
+		"--yes").expectError(t, fleet.ExitNotFound, "from escrow")
 	if _, err := os.Stat(d.data("m1")); !os.IsNotExist(err) {
 		t.Errorf("failed init left a data directory: %v", err)
 	}
@@ -201,7 +209,8 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	var e struct {
 		StateHash string `json:"state_hash"`
 	}
-	if err := json.Unmarshal([]byte(d.ctl("cluster", "snapshot", "inspect", file, "-o", "json")), &e); err != nil || e.StateHash == "" || !strings.Contains(out, e.StateHash) {
+	if err := json.Unmarshal([]byte(d.ctl("cluster", "snapshot", "inspect", file, "-o", "json")), &e); err != nil ||
+		e.StateHash == "" || !strings.Contains(out, e.StateHash) {
 		t.Errorf("init did not print the snapshot's state hash %q: %v\n%s", e.StateHash, err, out)
 	}
 	d.do("start", "m1")
@@ -222,14 +231,19 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	d.clients[0].expect(t, http.StatusForbidden, attack(marker("later")))
 	for _, m := range d.Members[1:] {
 		memberClient := d.client(t, d.TenantToken, m.API)
-		eventually(t, m.ID+" has fetched the event from before it joined", func() bool { _, ok := eventOf(t, memberClient, d.Tenant, d.page); return ok })
+		eventually(t, m.ID+" has fetched the event from before it joined", func() bool {
+			_, ok := eventOf(t, memberClient, d.Tenant, d.page)
+			return ok
+		})
 	}
 
 	// Lose two of three members permanently.
 	d.do("kill", "m2", "m3")
 	d.do("kill", "m1")
 	peers := "m1=" + strings.Replace(d.Members[0].API, ":8440", ":8441", 1)
-	if r := run(t, "controlplane", nil, "recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery); r.code != fleet.ExitFailure || !strings.Contains(r.stderr, "Excluded members: [m2 m3]") || !strings.Contains(r.stderr, "no terminal for confirmation: use --yes") {
+	if r := run(t, "controlplane", nil, "recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key",
+		d.recovery); r.code != fleet.ExitFailure || !strings.Contains(r.stderr, "Excluded members: [m2 m3]") ||
+		!strings.Contains(r.stderr, "no terminal for confirmation: use --yes") {
 		t.Errorf("recover without --yes: %d %s", r.code, r.stderr)
 	}
 	d.must("recover", "--config", d.config("m1"), "--peers", peers, "--recovery-key", d.recovery, "--yes")

@@ -19,7 +19,8 @@ func (d *loadedFleet) rollout(code int, want string, args ...string) {
 	d.t.Helper()
 	r := run(d.t, "fleetctl", d.env(), append([]string{"rollout"}, args...)...)
 	if r.code != code || !strings.Contains(r.stdout+r.stderr, want) {
-		d.t.Fatalf("fleetctl rollout %s: exit code %d, want %d and %q: %s%s", strings.Join(args, " "), r.code, code, want, r.stdout, r.stderr)
+		d.t.Fatalf("fleetctl rollout %s: exit code %d, want %d and %q: %s%s", strings.Join(args, " "), r.code, code,
+			want, r.stdout, r.stderr)
 	}
 }
 
@@ -117,11 +118,14 @@ func TestRollouts_OperatorActions(t *testing.T) {
 	d.setWaves(0, 600, 0)
 	d.rollout(fleet.ExitOK, "of release 1.0.1 started", "start", "1.0.1", "--reason", "ticket 1")
 	d.awaitRollout("is switching its canary", isSwitching)
-	d.rollout(fleet.ExitOK, "is paused: node updates in progress will finish, and no new ones start", "pause", "--reason", "the shop is slow")
+	d.rollout(fleet.ExitOK, "is paused: node updates in progress will finish, and no new ones start", "pause",
+		"--reason", "the shop is slow")
 	d.rollout(fleet.ExitConflict, "in state paused", "promote")
 	d.checkHeld()
 	d.rollout(fleet.ExitOK, "is active", "resume")
-	d.awaitRollout("is baking the second node", func(r fleet.NodeRollout) bool { return r.Wave == 1 && !r.BakeUntil.IsZero() })
+	d.awaitRollout("is baking the second node", func(r fleet.NodeRollout) bool {
+		return r.Wave == 1 && !r.BakeUntil.IsZero()
+	})
 	d.rollout(fleet.ExitTimeout, "is not succeeded", "wait", "--timeout", "1s")
 	d.rollout(fleet.ExitOK, "is active: not waiting for a verdict", "promote", "--reason", "no traffic at night")
 	d.rollout(fleet.ExitOK, "succeeded", "wait")
@@ -149,7 +153,8 @@ func TestRollouts_OperatorActions(t *testing.T) {
 	d.checkRelease("1.0.2")
 	d.rollout(fleet.ExitRolledBack, "rolled_back (operator: ticket 3)", "rollback", "--yes", "--wait", "--reason", "ticket 3")
 	d.checkRelease("1.0.1")
-	d.rollout(fleet.ExitConflict, "in state rolled_back: its state or another rollout in progress prevents a rollback", "rollback", "--yes")
+	d.rollout(fleet.ExitConflict, "in state rolled_back: its state or another rollout in progress prevents a rollback",
+		"rollback", "--yes")
 	d.checkTraffic()
 	d.testStuckRollback()
 	d.testHybridUpgrade()
@@ -186,7 +191,8 @@ func (d *loadedFleet) testHybridUpgrade() {
 	d.t.Helper()
 	d.ctl("group", "add", "theirs", "--form", "hybrid")
 	d.ctl("tenant", "add", "bank", "--form", "hybrid", "--group", "theirs")
-	env := append(d.env(), "FLEETCTL_TENANT=bank", "FLEETCTL_TOKEN="+strings.TrimSpace(d.ctl("token", "create", "--tenant", "bank")))
+	env := append(d.env(), "FLEETCTL_TENANT=bank",
+		"FLEETCTL_TOKEN="+strings.TrimSpace(d.ctl("token", "create", "--tenant", "bank")))
 	owner := func(args ...string) string {
 		r := run(d.t, "fleetctl", env, args...)
 		if r.code != fleet.ExitOK {

@@ -35,7 +35,8 @@ func TestRunbook(t *testing.T) {
 	l.skip(chapterDrills)  // see TestDrills_LoseNoWrites
 	l.skip(chapterKEKGone) // see TestKEK_FileMissing
 	l.checkAllExecuted()
-	if log := l.edge.log.String(); strings.Contains(log, "rejected assignment") || strings.Contains(log, "rejected stale assignment") {
+	if log := l.edge.log.String(); strings.Contains(log, "rejected assignment") ||
+		strings.Contains(log, "rejected stale assignment") {
 		t.Error("the node rejected an assignment")
 	}
 }
@@ -98,7 +99,8 @@ func (l *runbookEnv) startAndStop() {
 	second.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token efm1.…",
 		"FIRST:8440", l.m1.at(8440), "efm1.…", first.mustRun("fleetctl cluster join-token"))
 	l.m2.launch()
-	if r := l.m3.controlplane("join", "--address", l.m1.at(8440), "--token", l.m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
+	if r := l.m3.controlplane("join", "--address", l.m1.at(8440), "--token",
+		l.m1.must("cluster", "join-token")); r.code != fleet.ExitOK {
 		l.t.Fatal(r.stderr)
 	}
 	l.m3.launch()
@@ -143,9 +145,11 @@ func (l *runbookEnv) edgeNodes() {
 	r.mustRun("fleetctl node cordon NODE", "NODE", "n1")
 	r.expectContains(l.m1.must("node", "show", "n1", "-o", "json"), "cordoned")
 	r.mustRun("fleetctl node uncordon NODE", "NODE", "n1")
-	r.expectContains(r.tryRun("fleetctl node unlock NODE --reason 'the clone in rack 7 is wiped'", "NODE", "n1").stderr, "not locked")
+	r.expectContains(r.tryRun("fleetctl node unlock NODE --reason 'the clone in rack 7 is wiped'", "NODE", "n1").stderr,
+		"not locked")
 	r.mustRun("fleetctl node revoke NODE --yes", "NODE", "n2")
-	if _, err := lost.client.Internal().Poll(l.t.Context(), fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
+	if _, err := lost.client.Internal().Poll(l.t.Context(),
+		fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
 		l.t.Error("a revoked node can still poll")
 	}
 	_, err = c.enroll(l.m1.must("node", "join-token"), "n3", time.Now())
@@ -155,12 +159,14 @@ func (l *runbookEnv) edgeNodes() {
 		return strings.Contains(l.m1.fleetctl("group", "keys", "default").stdout, "evicted (node n3)")
 	})
 	r.mustRun("fleetctl group keys GROUP", "GROUP", "default")
-	r.expectContains(r.mustRun(`fleetctl group rekey GROUP --yes --reason "node NODE was stolen"`, "GROUP", "default", "NODE", "n3"), "new private keys")
+	r.expectContains(r.mustRun(`fleetctl group rekey GROUP --yes --reason "node NODE was stolen"`, "GROUP", "default",
+		"NODE", "n3"), "new private keys")
 	r.expectContains(r.mustRun("fleetctl group rekey GROUP --epoch-only", "GROUP", "default"), "keep their private keys")
 	r.mustRun("fleetctl group add NAME --form hybrid", "NAME", "bank-dc")
 	r.mustRun("fleetctl tenant add ID --form hybrid --group NAME", "ID", "lender", "NAME", "bank-dc")
 	r.expectContains(r.mustRun("fleetctl group show NAME", "NAME", "bank-dc"), "owner", "lender")
-	r.mustRun("fleetctl tenant update ID --form FORM --group NAME", "ID", "lender", "FORM", "security_edge", "NAME", "default")
+	r.mustRun("fleetctl tenant update ID --form FORM --group NAME", "ID", "lender", "FORM", "security_edge",
+		"NAME", "default")
 	l.m1.must("tenant", "delete", "lender", "--yes") // later chapters need a tenant that is alone in its group
 	l.dnsWithdrawal()
 	skew := l.chapterOn("Clock skew", l.m1, l.m1.env())
@@ -174,16 +180,19 @@ func (l *runbookEnv) dnsWithdrawal() {
 	w.expectContains(w.mustRun("fleetctl region list"), "eu-1")
 	w.mustRun("fleetctl node cordon NODE --reason 'new kernel'", "NODE", "n1")
 	w.mustRun("fleetctl node uncordon NODE", "NODE", "n1")
-	w.expectContains(w.tryRun("fleetctl region withdraw REGION --reason 'no power'", "REGION", "eu-1").stderr, "no healthy node of group default is left")
+	w.expectContains(w.tryRun("fleetctl region withdraw REGION --reason 'no power'", "REGION", "eu-1").stderr,
+		"no healthy node of group default is left")
 	w.expectContains(w.tryRun("fleetctl region restore REGION", "REGION", "eu-1").stderr, "is not withdrawn")
-	w.expectContains(w.mustRun("fleetctl node weight NODE 5 --reason 'half the size'", "NODE", "n1"), "weight of node n1 set to 5")
+	w.expectContains(w.mustRun("fleetctl node weight NODE 5 --reason 'half the size'", "NODE", "n1"),
+		"weight of node n1 set to 5")
 }
 
 func (l *runbookEnv) hostsAndRules() {
 	l.m1.must("tenant", "add", "acme", "--allow-origin", "127.0.0.0/8")
 	l.m1.must("host", "add", "--tenant", "acme", "www.acme.example", "--origin", closedOrigin)
 	r := l.chapterOn("A host has no certificate", l.m1, l.m1.env())
-	r.expectContains(r.mustRun("fleetctl host show --tenant TENANT HOST", "TENANT", "acme", "HOST", "www.acme.example"), "www.acme.example", "DNS records")
+	r.expectContains(r.mustRun("fleetctl host show --tenant TENANT HOST", "TENANT", "acme", "HOST", "www.acme.example"),
+		"www.acme.example", "DNS records")
 	r.mustRun("fleetctl host check --tenant TENANT HOST", "TENANT", "acme", "HOST", "www.acme.example")
 	r.mustRun("fleetctl cluster status")
 	r.expectContains(r.tryRun("fleetctl cluster check").stdout, "delegation")
@@ -212,13 +221,20 @@ func (l *runbookEnv) hostsAndRules() {
 func (l *runbookEnv) badRules() {
 	write(l.t, filepath.Join(l.dir, "request.txt"), "GET /?q=shoes HTTP/1.1\r\nHost: www.acme.example\r\n\r\n")
 	blocked := l.chapterOn("False positives", l.m1, l.m1.env())
-	blocked.expectContains(blocked.mustRun("fleetctl rule explain --tenant TENANT --request request.txt", "TENANT", "acme"), "www.acme.example")
+	blocked.expectContains(blocked.mustRun("fleetctl rule explain --tenant TENANT --request request.txt", "TENANT",
+		"acme"), "www.acme.example")
 	blocked.mustRun("fleetctl event list --tenant TENANT", "TENANT", "acme")
-	for _, command := range []string{"fleetctl event mark-fp --tenant TENANT EVENT --dry-run", "fleetctl event mark-fp --tenant TENANT EVENT --comment 'ticket 7'"} {
+	for _, command := range []string{
+		"fleetctl event mark-fp --tenant TENANT EVENT --dry-run",
+		"fleetctl event mark-fp --tenant TENANT EVENT --comment 'ticket 7'",
+	} {
 		// this test sends no attacks
-		blocked.expectContains(blocked.tryRun(command, "TENANT", "acme", "EVENT", "n1:0123456789abcdef:17").stderr, `event "n1:0123456789abcdef:17" does not exist`)
+		blocked.expectContains(blocked.tryRun(command, "TENANT", "acme", "EVENT", "n1:0123456789abcdef:17").stderr,
+			`event "n1:0123456789abcdef:17" does not exist`)
 	}
-	blocked.mustRun(`fleetctl rule add --tenant TENANT --kind disable_attack_type --attack-types sqli --point '[["get","q"]]' --expires 30d --comment 'ticket 7'`, "TENANT", "acme")
+	blocked.mustRun(
+		`fleetctl rule add --tenant TENANT --kind disable_attack_type --attack-types sqli --point '[["get","q"]]' --expires 30d --comment 'ticket 7'`,
+		"TENANT", "acme")
 	blocked.mustRun("fleetctl rule suggest --tenant TENANT", "TENANT", "acme")
 	blocked.mustRun("fleetctl mode set --tenant TENANT HOST monitoring", "TENANT", "acme", "HOST", "www.acme.example")
 	bad := l.chapterOn("A bad rule was deployed", l.m1, l.m1.env())
@@ -226,11 +242,13 @@ func (l *runbookEnv) badRules() {
 	bad.mustRun("fleetctl detector add . --tenant TENANT --experimental", "TENANT", "acme")
 	lines := strings.Split(bad.mustRun("fleetctl ruleset history --tenant TENANT", "TENANT", "acme"), "\n")
 	version, _, _ := strings.Cut(lines[len(lines)-1], " ")
-	bad.mustRun("fleetctl ruleset restore --tenant TENANT VERSION --yes --reason 'the shop is blocked'", "TENANT", "acme", "VERSION", version)
+	bad.mustRun("fleetctl ruleset restore --tenant TENANT VERSION --yes --reason 'the shop is blocked'", "TENANT",
+		"acme", "VERSION", version)
 	bad.expectContains(bad.mustRun("fleetctl ruleset status --tenant TENANT --wait", "TENANT", "acme"), "live on 1/1 nodes")
 	bad.mustRun("fleetctl tenant quarantine TENANT --reason 'a script is writing bad rules'", "TENANT", "acme")
 	bad.mustRun("fleetctl tenant unquarantine TENANT", "TENANT", "acme")
-	bad.expectContains(bad.mustRun("fleetctl killswitch on managed_rule 942100 --for 24h --reason 'blocks the word select'"), "managed-rule-942100 is on")
+	bad.expectContains(bad.mustRun("fleetctl killswitch on managed_rule 942100 --for 24h --reason 'blocks the word select'"),
+		"managed-rule-942100 is on")
 	bad.expectContains(bad.mustRun("fleetctl killswitch list"), "blocks the word select")
 	bad.mustRun("fleetctl killswitch off managed-rule-942100")
 	bad.mustRun("fleetctl group canary default --bake 10s")
@@ -239,10 +257,13 @@ func (l *runbookEnv) badRules() {
 func (l *runbookEnv) ipLists() {
 	l.m1.must("iplist", "add", "--tenant", "acme", "deny", "203.0.113.7", "--reason", "a mistake")
 	r, vars := l.chapterOn("An address was blocked by mistake", l.m1, l.m1.env()), []string{"TENANT", "acme"}
-	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...), "matches the deny list", "a mistake")
+	r.expectContains(r.mustRun("fleetctl iplist check --tenant TENANT 203.0.113.7", vars...),
+		"matches the deny list", "a mistake")
 	r.expectContains(r.mustRun("fleetctl iplist history --tenant TENANT 203.0.113.7", vars...), "a mistake")
 	r.mustRun("fleetctl iplist delete --tenant TENANT 203.0.113.7", vars...)
-	r.expectContains(r.mustRun("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...), "on the allow list")
+	r.expectContains(r.mustRun(
+		"fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked by mistake'", vars...),
+		"on the allow list")
 	eventually(l.t, "the lists are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme", "--kind", "lists").code == fleet.ExitOK
 	})
@@ -258,10 +279,13 @@ func (l *runbookEnv) ipLists() {
 func (l *runbookEnv) webhook() {
 	receiver := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer receiver.Close()
-	write(l.t, filepath.Join(l.dir, "receiver.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: receiver.Certificate().Raw})))
+	write(l.t, filepath.Join(l.dir, "receiver.pem"),
+		string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: receiver.Certificate().Raw})))
 	r := l.chapterOn("An integration is stopped", l.m1, l.m1.env())
 	vars := []string{"TENANT", "acme", "NAME", "siem", "CIDR", "127.0.0.0/8"}
-	add := []string{"integration", "add", "--tenant", "acme", "siem", receiver.URL, "--ca", filepath.Join(l.dir, "receiver.pem")}
+	add := []string{
+		"integration", "add", "--tenant", "acme", "siem", receiver.URL, "--ca", filepath.Join(l.dir, "receiver.pem"),
+	}
 	r.expectContains(l.m1.fleetctl(add...).stderr, "not public", "--allow-target")
 	r.mustRun("fleetctl tenant update TENANT --allow-target CIDR", vars...)
 	r.expectContains(l.m1.must(add...), "whsec_")
@@ -297,12 +321,16 @@ func (l *runbookEnv) manualCertificates() {
 	customerCA := newTestCA(l.t, "of the customer")
 	l.writeCert("own", customerCA, customerCA.issue("www.acme.example", x509.ExtKeyUsageServerAuth))
 	r := l.chapterOn("Upload certificates", l.m1, l.m1.env())
-	r.expectContains(r.mustRun("fleetctl cert upload --tenant TENANT HOST --cert fullchain.pem --key privkey.pem", append(vars, "fullchain.pem", "own.pem", "privkey.pem", "own.key")...), "certificate of www.acme.example uploaded")
+	r.expectContains(r.mustRun("fleetctl cert upload --tenant TENANT HOST --cert fullchain.pem --key privkey.pem",
+		append(vars, "fullchain.pem", "own.pem", "privkey.pem", "own.key")...), "certificate of www.acme.example uploaded")
 	r.expectContains(r.mustRun("fleetctl cert show --tenant TENANT HOST", vars...), "uploaded", "of the customer")
 	r.expectContains(r.mustRun("fleetctl cert list --expiring 14d"), "HOST")
-	r.expectContains(r.tryRun("fleetctl cert revoke --tenant TENANT HOST --yes --reason 'the key was in a public repository'", vars...).stderr, "was uploaded", "replace it with 'fleetctl cert upload")
+	r.expectContains(r.tryRun("fleetctl cert revoke --tenant TENANT HOST --yes --reason 'the key was in a public repository'",
+		vars...).stderr,
+		"was uploaded", "replace it with 'fleetctl cert upload")
 	r.mustRun("fleetctl cert remove --tenant TENANT HOST --yes", vars...)
-	l.chapterOn("Renewals are failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant", "acme", "www.acme.example").stdout, "because it was removed")
+	l.chapterOn("Renewals are failing", l.m1, l.m1.env()).expectContains(l.m1.fleetctl("cert", "show", "--tenant",
+		"acme", "www.acme.example").stdout, "because it was removed")
 }
 
 // writeCert writes a certificate chain and its key to the working directory.
@@ -333,11 +361,14 @@ func (l *runbookEnv) unreachableOrigin() {
 	r.mustRun("fleetctl host set --tenant TENANT HOST --health-path /healthz --health-interval 5s", vars...)
 	r.mustRun("fleetctl host set --tenant TENANT HOST --response-timeout 120s --max-connections 0", vars...)
 	r.mustRun("fleetctl host set --tenant TENANT HOST --max-body-size 5GiB", vars...)
-	r.mustRun("fleetctl origin add --tenant TENANT HOST https://203.0.113.12 --server-name origin.example.com --ca origin-ca.pem", append(vars, "https://203.0.113.12", "https://127.0.0.1:10")...)
-	r.expectContains(r.mustRun("fleetctl origin list --tenant TENANT HOST", vars...), closedOrigin, "https://127.0.0.1:10", "origin.example.com")
+	r.mustRun("fleetctl origin add --tenant TENANT HOST https://203.0.113.12 --server-name origin.example.com --ca origin-ca.pem",
+		append(vars, "https://203.0.113.12", "https://127.0.0.1:10")...)
+	r.expectContains(r.mustRun("fleetctl origin list --tenant TENANT HOST", vars...), closedOrigin,
+		"https://127.0.0.1:10", "origin.example.com")
 	edge := newTestCA(l.t, "of the edge")
 	l.writeCert("edge", edge, edge.issue("edge", x509.ExtKeyUsageClientAuth))
-	r.expectContains(r.mustRun("fleetctl origin set --tenant TENANT HOST URL --client-cert edge.pem --client-key edge.key", append(vars, "URL", "https://127.0.0.1:10")...), "CN=edge")
+	r.expectContains(r.mustRun("fleetctl origin set --tenant TENANT HOST URL --client-cert edge.pem --client-key edge.key",
+		append(vars, "URL", "https://127.0.0.1:10")...), "CN=edge")
 	r.mustRun("fleetctl tenant update TENANT --allow-origin CIDR", "TENANT", "acme", "CIDR", "10.20.0.0/16")
 }
 
@@ -356,14 +387,17 @@ func (l *runbookEnv) tokens() {
 	owner := m.must("token", "create", "--operator", "--comment", "on call")
 	r.env = append(m.env(), "FLEETCTL_TOKEN="+owner)
 	r.mustRun("fleetctl token rotate > token")
-	if fresh := r.savedToken(); fresh == owner || m.fleetctlAs(fresh, "tenant", "list").code != fleet.ExitOK || m.fleetctlAs(owner, "tenant", "list").code != fleet.ExitDenied {
+	if fresh := r.savedToken(); fresh == owner || m.fleetctlAs(fresh, "tenant", "list").code != fleet.ExitOK ||
+		m.fleetctlAs(owner, "tenant", "list").code != fleet.ExitDenied {
 		l.t.Error("the old token was not replaced by the new one")
 	}
 	r.env = m.env()
 	old := tokenID(m.must("token", "create", "--operator", "--comment", "backup job"), m)
-	r.mustRun(`fleetctl token create --operator --comment "backup job" --scope audit:read > token && fleetctl token revoke OLD`, "OLD", old)
+	r.mustRun(`fleetctl token create --operator --comment "backup job" --scope audit:read > token && fleetctl token revoke OLD`,
+		"OLD", old)
 	job := r.savedToken()
-	if m.fleetctlAs(job, "audit", "list").code != fleet.ExitOK || m.fleetctlAs(job, "tenant", "list").code != fleet.ExitDenied {
+	if m.fleetctlAs(job, "audit", "list").code != fleet.ExitOK ||
+		m.fleetctlAs(job, "tenant", "list").code != fleet.ExitDenied {
 		l.t.Error("the backup job's token has the wrong scope")
 	}
 	r.mustRun("fleetctl token list --idle 90d")
@@ -396,7 +430,8 @@ func (l *runbookEnv) users() {
 	r.env = append(m.env(), "FLEETCTL_TOKEN="+first)
 	alice := r.mustRun("fleetctl token rotate")
 	r.env = m.env()
-	r.expectContains(r.mustRun("fleetctl role create responder --permission events:read --permission rules:write"), "responder")
+	r.expectContains(r.mustRun("fleetctl role create responder --permission events:read --permission rules:write"),
+		"responder")
 	r.mustRun("fleetctl user list --idle 90d")
 	if m.fleetctlAs(alice, "tenant", "list").code != fleet.ExitOK {
 		l.t.Error("alice was denied access")
@@ -463,19 +498,22 @@ func (l *runbookEnv) consul() {
 		write(t, m2.kek, string(read(t, m1.kek)))
 		r := l.chapterOn(chapter, m2, nil)
 		eventually(t, "m1 is registered", func() bool { return s.Health("edgefleet-controlplane")["m1"] == "passing" })
-		r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --token efm1.…", "efm1.…", m1.must("cluster", "join-token"))
+		r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --token efm1.…", "efm1.…",
+			m1.must("cluster", "join-token"))
 		m1.must("tenant", "add", "acme")
 		r.member, r.env = m1, append(m1.env(), "FLEETCTL_TENANT=acme")
 		r.mustRun("fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'")
 		eventually(t, "the instance is discovered", func() bool {
-			return strings.Contains(m1.fleetctl("host", "show", "--tenant", "acme", "shop.example.com").stdout, "198.51.100.9")
+			return strings.Contains(m1.fleetctl("host", "show", "--tenant", "acme", "shop.example.com").stdout,
+				"198.51.100.9")
 		})
 		r.expectContains(r.mustRun("fleetctl host show shop.example.com"), "198.51.100.9")
 		c := cluster{member: m1}
 		_, err := c.enroll(m1.must("node", "join-token", "--region", "eu-1"), "n1", time.Now())
 		c.noError(err)
 		eventually(t, "the node is registered", func() bool { _, ok := s.Health("edgefleet-edge")["n1"]; return ok })
-		r.expectContains(r.mustRun("dig @127.0.0.1 -p 8600 leader.edgefleet-controlplane.service.consul", "127.0.0.1", ip), m1.ip)
+		r.expectContains(r.mustRun("dig @127.0.0.1 -p 8600 leader.edgefleet-controlplane.service.consul",
+			"127.0.0.1", ip), m1.ip)
 		r.mustRun("dig @127.0.0.1 -p 8600 region-eu-1.edgefleet-edge.service.consul", "127.0.0.1", ip)
 		r.expectContains(r.tryRun("fleetctl cluster check").stdout, "consul")
 		done = true

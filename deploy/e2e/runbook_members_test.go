@@ -15,7 +15,8 @@ func (l *runbookEnv) members() {
 	r.expectContains(r.mustRun("fleetctl cluster members"), "m1", "m2", "m3")
 	r.mustRun("fleetctl cluster add m4 > token")
 	r.member = m4
-	r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token TOKEN", "FIRST:8440", l.m1.at(8440), "TOKEN", r.savedToken())
+	r.mustRun("controlplane join --config /etc/edgefleet/controlplane.yaml --address FIRST:8440 --token TOKEN",
+		"FIRST:8440", l.m1.at(8440), "TOKEN", r.savedToken())
 	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
 	l.awaitVoters(4)
 	r.mustRun("fleetctl cluster transfer-leader")

@@ -53,7 +53,8 @@ func (l *runbookEnv) backupAndCorruption() {
 func (l *runbookEnv) rejoin(r *chapterRunner, command string, m *member) {
 	l.t.Helper()
 	r.member = m
-	r.mustRun(command, "join …", "join --config "+m.file()+" --address "+l.m1.at(8440)+" --token "+l.m1.must("cluster", "join-token"), "run …", "run --config "+m.file())
+	r.mustRun(command, "join …", "join --config "+m.file()+" --address "+l.m1.at(8440)+" --token "+l.m1.must("cluster",
+		"join-token"), "run …", "run --config "+m.file())
 	if !m.launched() {
 		m.launch()
 	}
@@ -62,8 +63,11 @@ func (l *runbookEnv) rejoin(r *chapterRunner, command string, m *member) {
 func (l *runbookEnv) restore() {
 	l.m1.must("tenant", "add", "mistake")
 	r := l.chapterOn("Configure backups", l.m1, l.m1.env())
-	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
-	eventually(l.t, "the tenant is deleted", func() bool { return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake") })
+	r.mustRun("fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key", "recovery.key",
+		"recovery.key --yes")
+	eventually(l.t, "the tenant is deleted", func() bool {
+		return !strings.Contains(l.m1.fleetctl("tenant", "list").stdout, "mistake")
+	})
 }
 
 func (l *runbookEnv) lostQuorum() {
@@ -107,7 +111,8 @@ func (l *runbookEnv) allMembersLost() {
 	}
 	l.checkOldKEKRequired()
 	r := l.chapterOn("Configure backups", l.m1, nil)
-	r.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key", "recovery.key", "recovery.key --yes")
+	r.mustRun("controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key",
+		"recovery.key", "recovery.key --yes")
 	r.mustRun("controlplane run --config /etc/edgefleet/controlplane.yaml")
 	eventually(l.t, "m1 leads", func() bool {
 		r.env = l.m1.env()

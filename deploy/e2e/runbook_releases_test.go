@@ -16,7 +16,8 @@ func (l *runbookEnv) releases() {
 	r := l.chapterOn("Publish a release", l.m1, l.m1.env())
 	signers := []string{"KEY1", r.mustRun("fleetctl release key new signer1.key")}
 	for _, name := range []string{"signer2", "signer3", "signer4"} {
-		signers = append(signers, "KEY"+strings.TrimPrefix(name, "signer"), r.shell("fleetctl release key new " + name + ".key").stdout[:44])
+		signers = append(signers, "KEY"+strings.TrimPrefix(name, "signer"),
+			r.shell("fleetctl release key new " + name + ".key").stdout[:44])
 	}
 	signers = append(signers, "ONLINE", r.mustRun("fleetctl release key online"))
 	r.mustRun("fleetctl release key init releases.json --signer KEY1,KEY2,KEY3 --threshold 2 --online ONLINE", signers...)
@@ -30,8 +31,11 @@ func (l *runbookEnv) releases() {
 	r.mustRun("fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json")
 	r.expectContains(r.mustRun("fleetctl release key show releases.json"), "1.4.2", "0 of 2 signatures")
 	l.sign(r, "signer1", "signer3")
-	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"), "published: 1.4.2")
-	eventually(l.t, "a majority of the members has the files", func() bool { return strings.Contains(r.shell("fleetctl release list").stdout, "yes") })
+	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json"),
+		"published: 1.4.2")
+	eventually(l.t, "a majority of the members has the files", func() bool {
+		return strings.Contains(r.shell("fleetctl release list").stdout, "yes")
+	})
 	r.expectContains(r.mustRun("fleetctl release list"), "1.4.2", "linux/amd64")
 	l.rollouts()
 	r.expectContains(r.mustRun("fleetctl release export releases.tar"), "with releases 1.4.2")
@@ -53,7 +57,8 @@ func (l *runbookEnv) releases() {
 
 	r.mustRun("fleetctl release key rotate releases.json")
 	r.mustRun("fleetctl release withdraw releases.json 1.4.2")
-	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr, "not authorized to sign the root or releases") {
+	if rejected := r.shell("fleetctl release key sign releases.json --key signer3.key"); !strings.Contains(rejected.stderr,
+		"not authorized to sign the root or releases") {
 		l.t.Errorf("the stolen key can still sign: %s%s", rejected.stdout, rejected.stderr)
 	}
 	l.sign(r, "signer1", "signer4")
@@ -82,7 +87,8 @@ func (l *runbookEnv) patches() {
 	l.sign(r, "signer1", "signer4")
 	r.mustRun("fleetctl release publish releases.json")
 	for _, command := range []string{
-		"fleetctl rollout plan 2027-07-openssl", "fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'", "fleetctl rollout nodes",
+		"fleetctl rollout plan 2027-07-openssl", "fleetctl rollout start 2027-07-openssl --reason 'CVE-2027-1234'",
+		"fleetctl rollout nodes",
 		"fleetctl rollout retry --reason 'the mirror is back'", "edgesupervisor patch 2027-07-openssl",
 	} {
 		r.markExecuted(r.chapter, command)
@@ -102,7 +108,9 @@ func (l *runbookEnv) managedRules() {
 	node := []string{"/etc/edgefleet/edge.yaml", l.edge.file(), "HOST", "www.acme.example", "q=x", "q=xyzzy"}
 	explain := `edgenode explain --config /etc/edgefleet/edge.yaml --curl "curl 'https://HOST/?q=x'"`
 	r.mustRun("edgenode ruleset unpack rules")
-	write(l.t, filepath.Join(l.dir, "rules", "REQUEST-945-OWN.conf"), `SecRule ARGS "@streq xyzzy" "id:945900,phase:2,pass,log,t:none,msg:'Magic word',tag:'attack-rce',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+5'"`+"\n")
+	write(l.t, filepath.Join(l.dir, "rules", "REQUEST-945-OWN.conf"),
+		`SecRule ARGS "@streq xyzzy" "id:945900,phase:2,pass,log,t:none,msg:'Magic word',tag:'attack-rce',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+5'"`+
+			"\n")
 	r.expectContains(r.mustRun("edgenode ruleset build rules --out ruleset.json"), "sha256:")
 	r.mustRun("fleetctl release rules add releases.json 1.4.0 ruleset.json")
 	r.mustRun("fleetctl release key sign releases.json --key signer1.key")
@@ -113,12 +121,17 @@ func (l *runbookEnv) managedRules() {
 	l.sign(r, "signer4")
 	r.expectContains(r.mustRun(check, node...), "loaded managed rules 1.4.0")
 	r.expectContains(r.mustRun("fleetctl release publish releases.json --upload ruleset.json"), "published: rules 1.4.0")
-	r.expectContains(r.shell("fleetctl release export rules.tar && fleetctl release import rules.tar").stdout, "published: rules 1.4.0")
+	r.expectContains(r.shell("fleetctl release export rules.tar && fleetctl release import rules.tar").stdout,
+		"published: rules 1.4.0")
 	eventually(l.t, "the rules are available and the node is up", func() bool {
-		return strings.Contains(r.shell("fleetctl ruleset list").stdout, "yes") && strings.Contains(r.shell("fleetctl rollout plan --ruleset 1.4.0").stdout, "to 1 nodes")
+		return strings.Contains(r.shell("fleetctl ruleset list").stdout, "yes") &&
+			strings.Contains(r.shell("fleetctl rollout plan --ruleset 1.4.0").stdout, "to 1 nodes")
 	})
-	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"), "rule set 1.4.0 started")
-	eventually(l.t, "the canary has the rules", func() bool { return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed") })
+	r.expectContains(r.mustRun("fleetctl rollout start --ruleset 1.4.0 --group GROUP", "GROUP", "default"),
+		"rule set 1.4.0 started")
+	eventually(l.t, "the canary has the rules", func() bool {
+		return strings.Contains(r.shell("fleetctl rollout status").stdout, "n1 committed")
+	})
 	r.expectContains(r.shell("fleetctl rollout promote --wait --reason 'no traffic'").stdout, "succeeded")
 	r.expectContains(r.mustRun("fleetctl ruleset compare 1.4.0 ruleset.json"), "no differences")
 	r.expectContains(r.mustRun("fleetctl ruleset list"), "1.4.0", "default")

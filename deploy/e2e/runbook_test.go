@@ -145,14 +145,16 @@ func (r *chapterRunner) tryRun(command string, pairs ...string) result {
 	r.t.Helper()
 	r.markExecuted(r.chapter, command)
 	text := strings.NewReplacer(pairs...).Replace(command)
-	text = strings.NewReplacer("/etc/edgefleet/controlplane.yaml", r.member.file(), "/etc/edgefleet/kek", r.member.kek, "/var/lib/edgefleet/kek", r.member.dir+"/new.kek",
+	text = strings.NewReplacer("/etc/edgefleet/controlplane.yaml", r.member.file(), "/etc/edgefleet/kek", r.member.kek,
+		"/var/lib/edgefleet/kek", r.member.dir+"/new.kek",
 		"/var/lib/edgefleet/controlplane", r.member.data(), "/var/lib/edgefleet", r.member.dir,
 		// The users from deploy/systemd do not exist on this machine.
 		"sudo -u edgefleet ", "", " -o edgefleet -g edgefleet", "", " -o root -g root", "").Replace(text)
 	var all result
 	for part := range strings.SplitSeq(text, " && ") {
 		switch {
-		case strings.HasPrefix(part, "controlplane run "), part == "systemctl enable --now edgefleet-controlplane", part == "systemctl start edgefleet-controlplane":
+		case strings.HasPrefix(part, "controlplane run "), part == "systemctl enable --now edgefleet-controlplane",
+			part == "systemctl start edgefleet-controlplane":
 			r.member.launch()
 			continue
 		case part == "systemctl restart edgefleet-controlplane":

@@ -59,7 +59,8 @@ const (
 
 // secretClasses lists all classes. Each must occur in a run, or the scan would prove nothing about it.
 var secretClasses = []string{
-	classCertKey, classOriginKey, classAccount, classCA, classManifestKey, classAudit, classMaster, classGroup, classTicket, classKEK, classRecovery,
+	classCertKey, classOriginKey, classAccount, classCA, classManifestKey, classAudit, classMaster, classGroup,
+	classTicket, classKEK, classRecovery,
 	classMember, classNode, classTSIG, classAPIToken, classJoinToken, classCustomer, classReceiver, classRelease, classSigner,
 }
 
@@ -120,7 +121,9 @@ func (s *secrets) collectFiles() {
 	s.addToken(classAPIToken, "tenant", s.TenantToken)
 	s.add(keyscan.PEM(classRecovery, "recovery.key", read(s.t, s.recovery)))
 	s.add(keyscan.PEM(classSigner, "signer.key", read(s.t, filepath.Join(s.dir, "releases", "signer.key"))))
-	for pattern, class := range map[string]string{"data/m*/identity/*.key": classMember, "data/n*/identity/*.key": classNode} {
+	for pattern, class := range map[string]string{
+		"data/m*/identity/*.key": classMember, "data/n*/identity/*.key": classNode,
+	} {
 		files, err := filepath.Glob(filepath.Join(s.dir, pattern))
 		if err != nil {
 			s.t.Fatal(err)
@@ -183,10 +186,12 @@ func (s *secrets) collect(snapshot string) {
 		return plain
 	}
 	for c := range v.Certificates() {
-		s.add(keyscan.DER(classCertKey, fmt.Sprintf("%s %d", c.Host, c.Generation), open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))))
+		s.add(keyscan.DER(classCertKey, fmt.Sprintf("%s %d", c.Host, c.Generation),
+			open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))))
 	}
 	for _, o := range v.Orders() {
-		s.add(keyscan.DER(classCertKey, fmt.Sprintf("order of %s %d", o.Host, o.Generation), open(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation))))
+		s.add(keyscan.DER(classCertKey, fmt.Sprintf("order of %s %d", o.Host, o.Generation),
+			open(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation))))
 	}
 	for _, t := range v.Tenants() {
 		for _, c := range v.OriginCertsOfTenant(t.ID) {
@@ -221,7 +226,8 @@ func (s *secrets) collectCluster(v *state.View, open func(fleet.Sealed, []byte) 
 		s.t.Fatal("the snapshot has no cluster")
 	}
 	classes := map[fleet.SecretName]string{
-		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA, fleet.SecretManifestKey: classManifestKey, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
+		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA,
+		fleet.SecretManifestKey: classManifestKey, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
 	}
 	for name, sealed := range c.Secrets {
 		plain := open(sealed, keyring.SecretAAD(c.ID, name))
@@ -286,10 +292,15 @@ func newCertPair(t *testing.T, name string) (chain, private string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
+	ca := &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"}, NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(60 * 24 * time.Hour),
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, KeyUsage: x509.KeyUsageDigitalSignature,
+		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(60 * 24 * time.Hour),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), signer)
 	if err != nil {
@@ -303,7 +314,9 @@ func newCertPair(t *testing.T, name string) (chain, private string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) + string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8}))
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) +
+			string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})),
+		string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8}))
 }
 
 // provision adds secrets of every kind to the fleet: an uploaded certificate, an origin client certificate, a webhook,
@@ -313,7 +326,10 @@ func (s *secrets) provision() {
 	ctx, tenant := s.t.Context(), s.tenant(s.t)
 	s.uploadedHost = "own.shop.example"
 	const origin = "https://127.0.0.9:9443"
-	h, err := tenant.CreateHost(ctx, s.Tenant, apiv1.HostCreate{Name: string(s.uploadedHost), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
+	h, err := tenant.CreateHost(ctx, s.Tenant, apiv1.HostCreate{
+		Name: string(s.uploadedHost), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock,
+		Certificate: string(fleet.CertificateUploaded),
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -321,12 +337,14 @@ func (s *secrets) provision() {
 	s.setDNS(s.t, traffic.Name, traffic.Type, traffic.Value)
 	chain, key := newCertPair(s.t, string(s.uploadedHost))
 	s.add(keyscan.PEM(classCertKey, "uploaded", []byte(key)))
-	if _, err := tenant.UploadCertificate(ctx, s.Tenant, s.uploadedHost, apiv1.CertificateUpload{Certificate: chain, Key: key}); err != nil {
+	if _, err := tenant.UploadCertificate(ctx, s.Tenant, s.uploadedHost,
+		apiv1.CertificateUpload{Certificate: chain, Key: key}); err != nil {
 		s.t.Fatal(err)
 	}
 	chain, key = newCertPair(s.t, "edge.shop.example")
 	s.add(keyscan.PEM(classOriginKey, "given", []byte(key)))
-	if _, err := tenant.SetOriginCertificate(ctx, s.Tenant, s.uploadedHost, apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}); err != nil {
+	if _, err := tenant.SetOriginCertificate(ctx, s.Tenant, s.uploadedHost,
+		apiv1.OriginCertSet{Origin: origin, Certificate: chain, Key: key}); err != nil {
 		s.t.Fatal(err)
 	}
 	s.addWebhook()
@@ -346,7 +364,9 @@ func (s *secrets) provision() {
 	file := filepath.Join(s.dir, "config", "secondary.key")
 	write(s.t, file, fmt.Sprintf("key \"secondary.\" {\n\talgorithm hmac-sha256;\n\tsecret %q;\n};\n", s.tsig))
 	for _, m := range s.Members {
-		write(s.t, s.config(m.ID), edit(string(read(s.t, s.config(m.ID))), []string{"log_level: debug", fmt.Sprintf("dns: {secondaries: [{address: '%s:53', tsig_key_file: %s}]}", s.secondary, file)}))
+		write(s.t, s.config(m.ID), edit(string(read(s.t, s.config(m.ID))), []string{
+			"log_level: debug", fmt.Sprintf("dns: {secondaries: [{address: '%s:53', tsig_key_file: %s}]}", s.secondary, file),
+		}))
 	}
 	for _, e := range s.Edges {
 		write(s.t, s.config(e.ID), edit(string(read(s.t, s.config(e.ID))), []string{"log_level: debug"}))

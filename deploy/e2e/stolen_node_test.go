@@ -75,7 +75,8 @@ func (a *hostScenario) testStolenNode(t *testing.T) {
 		})
 	}
 	eventually(t, "no certificate has an old key", func() bool {
-		return slices.Equal(strings.Fields(lineWith(a.fleetctl("group", "keys", "default").stdout, "old key")), []string{"certificates", "with", "an", "old", "key", "0"})
+		return slices.Equal(strings.Fields(lineWith(a.fleetctl("group", "keys", "default").stdout, "old key")),
+			[]string{"certificates", "with", "an", "old", "key", "0"})
 	})
 	a.checkCutOff(t, stolen, old)
 	a.checkCannotDecrypt(t, disk, old, fresh)
@@ -133,11 +134,14 @@ func (a *hostScenario) checkCannotDecrypt(t *testing.T, disk string, old, fresh 
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := client.New(client.Options{Addrs: []string{a.at(8440)}, TLS: mtls.ClientTLS(good.Source, good.API, "", nil), Timeout: 20 * time.Second})
+	c, err := client.New(client.Options{
+		Addrs: []string{a.at(8440)}, TLS: mtls.ClientTLS(good.Source, good.API, "", nil), Timeout: 20 * time.Second,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := c.Internal().Poll(t.Context(), fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
+	set, err := c.Internal().Poll(t.Context(),
+		fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	if err != nil || set.Envelope == nil {
 		t.Fatalf("%+v, %v", set, err)
 	}
@@ -159,8 +163,10 @@ func (a *hostScenario) checkCannotDecrypt(t *testing.T, disk string, old, fresh 
 	} {
 		certificates := &sni.Table{}
 		s, err := state.Open(state.Options{
-			Dir: tc.state, Node: tc.id.Trust.Node, Group: tc.id.Trust.Group, Cluster: tc.id.Trust.Cluster, Incarnation: tc.id.Trust.Incarnation,
-			ManifestKeys: tc.id.ManifestKeys, RecoveryKey: tc.id.Trust.RecoveryKey, HPKEPrivate: tc.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
+			Dir: tc.state, Node: tc.id.Trust.Node, Group: tc.id.Trust.Group, Cluster: tc.id.Trust.Cluster,
+			Incarnation:  tc.id.Trust.Incarnation,
+			ManifestKeys: tc.id.ManifestKeys, RecoveryKey: tc.id.Trust.RecoveryKey, HPKEPrivate: tc.id.HPKE,
+			Certificates: certificates, Telemetry: observability.Discard(),
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -48,7 +48,8 @@ func newUpgradeCluster(t *testing.T) *upgradeCluster {
 		}
 		m.kek = u.members[0].kek
 		m.configure("raft_timeout: 500ms")
-		if r := m.controlplane("join", "--address", u.members[0].at(8440), "--token", u.members[0].must("cluster", "join-token")); r.code != fleet.ExitOK {
+		if r := m.controlplane("join", "--address", u.members[0].at(8440), "--token",
+			u.members[0].must("cluster", "join-token")); r.code != fleet.ExitOK {
 			t.Fatal(r.stderr)
 		}
 		m.launch()
@@ -66,7 +67,9 @@ func (u *upgradeCluster) client(addrs ...string) *client.Client {
 		}
 	}
 	first := u.members[0]
-	c, err := client.New(client.Options{Addrs: addrs, CACert: read(u.t, first.path("api-ca.crt")), Token: first.token(), Timeout: 20 * time.Second})
+	c, err := client.New(client.Options{
+		Addrs: addrs, CACert: read(u.t, first.path("api-ca.crt")), Token: first.token(), Timeout: 20 * time.Second,
+	})
 	if err != nil {
 		u.t.Fatal(err)
 	}
@@ -125,7 +128,9 @@ func (u *upgradeCluster) upgrade(m *member) {
 		}
 		for _, other := range u.members {
 			s := u.status(other, client.ClusterOptions{})
-			if i := slices.IndexFunc(s.Members, func(x apiv1.MemberStatus) bool { return string(x.ID) == m.id }); i < 0 || s.Members[i].Format != 2 {
+			if i := slices.IndexFunc(s.Members, func(x apiv1.MemberStatus) bool {
+				return string(x.ID) == m.id
+			}); i < 0 || s.Members[i].Format != 2 {
 				return false
 			}
 		}
@@ -180,26 +185,32 @@ func TestControlPlane_RollingUpgrade(t *testing.T) {
 	u.upgrade(m2)
 	m1.must("cluster", "transfer-leader", "--to", "m2")
 	u.await("the upgraded member is the leader", func() bool { return u.status(m1, client.ClusterOptions{}).Leader == "m2" })
-	if s := u.status(m2, client.ClusterOptions{}); s.Format != 1 || !slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
+	if s := u.status(m2, client.ClusterOptions{}); s.Format != 1 ||
+		!slices.Equal(s.OlderMembers, []fleet.MemberID{"m1", "m3"}) {
 		t.Errorf("during the upgrade: format %d, older members %v", s.Format, s.OlderMembers)
 	}
-	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster", "status"); !strings.Contains(r.stdout, "upgrade blocked by older members: m1,m3") {
+	if r := run(t, "fleetctl", append(m1.env(), "FLEETCTL_ADDR="+m2.at(8440)), "cluster",
+		"status"); !strings.Contains(r.stdout, "upgrade blocked by older members: m1,m3") {
 		t.Errorf("cluster status output: %s", r.stdout)
 	}
-	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock requires log format 2", "members m1, m3 do not support")
+	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node_unlock requires log format 2",
+		"members m1, m3 do not support")
 	u.restoreWithCurrent()
 
 	// An old member is killed and must catch up with entries written by the new leader.
 	kill(t, m3)
 	m3.launch()
 	u.await("the killed member has rejoined", func() bool {
-		return u.voters() == len(u.members) && u.status(m3, client.ClusterOptions{}).Applied >= u.status(m2, client.ClusterOptions{}).Applied
+		return u.voters() == len(u.members) && u.status(m3, client.ClusterOptions{}).Applied >= u.status(m2,
+			client.ClusterOptions{}).Applied
 	})
 
 	u.upgrade(m3)
 	u.upgrade(m1)
 	u.await("every member supports the new format", func() bool {
-		return !slices.ContainsFunc(u.members, func(m *member) bool { return u.status(m, client.ClusterOptions{}).Format != 2 })
+		return !slices.ContainsFunc(u.members, func(m *member) bool {
+			return u.status(m, client.ClusterOptions{}).Format != 2
+		})
 	})
 	m1.fleetctl("node", "unlock", "n1").expectError(t, fleet.ExitConflict, "node n1 is not locked")
 	u.checkConsistent(stop())

@@ -23,7 +23,9 @@ func (p *parentZone) ServeDNS(w dns.ResponseWriter, r *dns.Msg) {
 	m.SetRcode(r, int(p.rcode.Load()))
 	if servers := p.servers.Load(); servers != nil && m.Rcode == dns.RcodeSuccess && r.Question[0].Qtype == dns.TypeNS {
 		for _, s := range *servers {
-			m.Answer = append(m.Answer, &dns.NS{Hdr: dns.RR_Header{Name: r.Question[0].Name, Rrtype: dns.TypeNS, Class: dns.ClassINET, Ttl: 60}, Ns: s})
+			m.Answer = append(m.Answer, &dns.NS{
+				Hdr: dns.RR_Header{Name: r.Question[0].Name, Rrtype: dns.TypeNS, Class: dns.ClassINET, Ttl: 60}, Ns: s,
+			})
 		}
 	}
 	_ = w.WriteMsg(m) // the test fails on the missing answer
@@ -69,11 +71,30 @@ func TestClusterCheck_ZoneDelegation(t *testing.T) {
 		code    int
 		words   []string
 	}{
-		{"not delegated", nil, dns.RcodeSuccess, fleet.ExitFailure, append([]string{"fail", "edge.example is not delegated"}, records...)},
-		{"no such name", nil, dns.RcodeNameError, fleet.ExitFailure, append([]string{"fail", "edge.example is not delegated"}, records...)},
-		{"delegated elsewhere", []string{"ns1.parking.example."}, dns.RcodeSuccess, fleet.ExitFailure, append([]string{"fail", "delegated to ns1.parking.example"}, records...)},
-		{"resolver refuses", nil, dns.RcodeRefused, fleet.ExitFailure, append([]string{"fail", "cannot be looked up", "REFUSED"}, records...)},
-		{"delegated", []string{"M1.NS.edge.example."}, dns.RcodeSuccess, fleet.ExitOK, []string{"ok", "edge.example is delegated to m1.ns.edge.example"}},
+		{
+			"not delegated", nil, dns.RcodeSuccess, fleet.ExitFailure,
+			append([]string{"fail", "edge.example is not delegated"}, records...),
+		},
+		{
+			"no such name", nil, dns.RcodeNameError, fleet.ExitFailure,
+			append([]string{"fail", "edge.example is not delegated"}, records...),
+		},
+		{
+			"delegated elsewhere",
+			[]string{"ns1.parking.example."},
+			dns.RcodeSuccess, fleet.ExitFailure,
+			append([]string{"fail", "delegated to ns1.parking.example"}, records...),
+		},
+		{
+			"resolver refuses", nil, dns.RcodeRefused, fleet.ExitFailure,
+			append([]string{"fail", "cannot be looked up", "REFUSED"}, records...),
+		},
+		{
+			"delegated",
+			[]string{"M1.NS.edge.example."},
+			dns.RcodeSuccess, fleet.ExitOK,
+			[]string{"ok", "edge.example is delegated to m1.ns.edge.example"},
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			parent.servers.Store(&tt.servers)

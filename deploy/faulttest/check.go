@@ -112,9 +112,11 @@ func (c *checker) checkAudit(entries []fleet.AuditEntry) {
 		got := byRequest[m.RequestID]
 		switch {
 		case len(got) != 1:
-			c.errorf("acknowledged change %s of %s (request %s, revision %d) has %d audit entries, want 1", m.Mark, m.Object, m.RequestID, m.Revision, len(got))
+			c.errorf("acknowledged change %s of %s (request %s, revision %d) has %d audit entries, want 1", m.Mark,
+				m.Object, m.RequestID, m.Revision, len(got))
 		case got[0].Object != m.Object, !bytes.Contains(got[0].After, []byte(m.Mark)):
-			c.errorf("audit entry for acknowledged change %s of %s does not match: object %s, content %s", m.Mark, m.Object, got[0].Object, got[0].After)
+			c.errorf("audit entry for acknowledged change %s of %s does not match: object %s, content %s", m.Mark,
+				m.Object, got[0].Object, got[0].After)
 		}
 	}
 	for _, m := range c.ledger.rejected {
@@ -132,7 +134,8 @@ func (c *checker) checkAudit(entries []fleet.AuditEntry) {
 // countApplied returns the number of audit entries that introduce the mutation's mark.
 func countApplied(entries []fleet.AuditEntry, m Mutation) (n int) {
 	for _, e := range entries {
-		if e.Object == m.Object && m.Mark != "" && bytes.Contains(e.After, []byte(m.Mark)) && !bytes.Contains(e.Before, []byte(m.Mark)) {
+		if e.Object == m.Object && m.Mark != "" && bytes.Contains(e.After, []byte(m.Mark)) && !bytes.Contains(e.Before,
+			[]byte(m.Mark)) {
 			n++
 		}
 	}
@@ -151,13 +154,15 @@ func (c *checker) checkRevisions(entries []fleet.AuditEntry) {
 			continue
 		}
 		if after.Revision <= last[e.Object] || after.Revision > c.view.Index() {
-			c.errorf("audit entry %d has %s at revision %d, after %d, in a state of index %d", e.Seq, e.Object, after.Revision, last[e.Object], c.view.Index())
+			c.errorf("audit entry %d has %s at revision %d, after %d, in a state of index %d", e.Seq, e.Object,
+				after.Revision, last[e.Object], c.view.Index())
 		}
 		last[e.Object] = after.Revision
 	}
 	for _, m := range c.ledger.acknowledged {
 		if m.Revision > last[m.Object] {
-			c.errorf("%s is at revision %d, but revision %d (%s) was acknowledged", m.Object, last[m.Object], m.Revision, m.Mark)
+			c.errorf("%s is at revision %d, but revision %d (%s) was acknowledged", m.Object, last[m.Object],
+				m.Revision, m.Mark)
 		}
 	}
 }

@@ -213,7 +213,8 @@ func (a response) hadNoEffect() bool {
 
 func (w *worker) read(ctx context.Context) {
 	o := w.pickObject()
-	w.do(ctx, input{verb: read, object: o}, request{method: http.MethodGet, path: "/v1/tenants/" + o}, nil, map[int]outcome{200: done, 404: absent})
+	w.do(ctx, input{verb: read, object: o}, request{method: http.MethodGet, path: "/v1/tenants/" + o}, nil,
+		map[int]outcome{200: done, 404: absent})
 }
 
 func (w *worker) create(ctx context.Context) {
@@ -231,18 +232,22 @@ func (w *worker) swap(ctx context.Context) {
 	}
 	v := w.nextValue()
 	w.do(ctx, input{verb: swap, object: o, value: v, expect: t.Spec.Name},
-		request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: strconv.Quote(strconv.FormatUint(t.Revision, 10))}, apiv1.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
+		request{
+			method: http.MethodPatch, path: "/v1/tenants/" + o, match: strconv.Quote(strconv.FormatUint(t.Revision, 10)),
+		}, apiv1.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
 }
 
 func (w *worker) write(ctx context.Context) {
 	o, v := w.pickObject(), w.nextValue()
-	w.do(ctx, input{verb: write, object: o, value: v}, request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: "*"},
+	w.do(ctx, input{verb: write, object: o, value: v},
+		request{method: http.MethodPatch, path: "/v1/tenants/" + o, match: "*"},
 		apiv1.TenantUpdate{Name: &v}, map[int]outcome{200: done, 404: absent, 412: conflict})
 }
 
 func (w *worker) remove(ctx context.Context) {
 	o := w.pickObject()
-	w.do(ctx, input{verb: remove, object: o}, request{method: http.MethodDelete, path: "/v1/tenants/" + o, match: "*"}, nil, map[int]outcome{200: done, 404: absent})
+	w.do(ctx, input{verb: remove, object: o}, request{method: http.MethodDelete, path: "/v1/tenants/" + o, match: "*"},
+		nil, map[int]outcome{200: done, 404: absent})
 }
 
 // enroll tries to enroll a node with the shared join token.
@@ -300,7 +305,8 @@ func (w *worker) joinToken(ctx context.Context) (secret string, number int, err 
 	if !rotate {
 		return secret, number, nil
 	}
-	a, err := w.call(ctx, w.rng, w.pickMember(), w.operator, request{method: http.MethodPost, path: "/v1/join-tokens"}, apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
+	a, err := w.call(ctx, w.rng, w.pickMember(), w.operator, request{method: http.MethodPost, path: "/v1/join-tokens"},
+		apiv1.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil || a.status != http.StatusCreated {
 		return secret, number, err
 	}
@@ -308,7 +314,10 @@ func (w *worker) joinToken(ctx context.Context) (secret string, number int, err 
 	if err := json.Unmarshal(a.body, &created); err != nil {
 		return "", 0, err
 	}
-	w.ledger.Acknowledged(Mutation{RequestID: a.requestID, Object: "join_token/" + string(created.ID), Mark: string(created.ID), Revision: created.Revision})
+	w.ledger.Acknowledged(Mutation{
+		RequestID: a.requestID, Object: "join_token/" + string(created.ID), Mark: string(created.ID),
+		Revision: created.Revision,
+	})
 	w.token.mu.Lock()
 	defer w.token.mu.Unlock()
 	w.token.number++
@@ -409,7 +418,9 @@ func (w *worker) recordMutation(in input, out output, a response, revision uint6
 	if in.verb == read {
 		return
 	}
-	m := Mutation{RequestID: a.requestID, Object: "tenant/" + in.object, Mark: in.value, Revision: revision, Replayed: a.replayed}
+	m := Mutation{
+		RequestID: a.requestID, Object: "tenant/" + in.object, Mark: in.value, Revision: revision, Replayed: a.replayed,
+	}
 	if in.verb == take {
 		m.Object = "node/" + in.value
 	}

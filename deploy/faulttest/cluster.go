@@ -107,7 +107,9 @@ func (c *Cluster) initialize() error {
 		return err
 	}
 	propose := func(b command.Body) error {
-		_, err := first.raft.Propose(ctx, command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "init", Party: fleet.Vendor}}, b)
+		_, err := first.raft.Propose(ctx, command.Header{
+			Time: time.Now().UTC(), Actor: fleet.Actor{Name: "init", Party: fleet.Vendor},
+		}, b)
 		return err
 	}
 	rec, text := api.NewToken(fleet.Token{Role: fleet.RoleOperator})
@@ -153,7 +155,8 @@ func (c *Cluster) fail(format string, args ...any) {
 func (c *Cluster) logf(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.events = append(c.events, fmt.Sprintf("%8s  ", time.Since(c.start).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
+	c.events = append(c.events, fmt.Sprintf("%8s  ", time.Since(c.start).Truncate(time.Millisecond))+
+		fmt.Sprintf(format, args...))
 }
 
 // Timeline returns the log of injected faults and other events, in order.

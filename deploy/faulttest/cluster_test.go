@@ -41,7 +41,8 @@ func runHistory(t *testing.T, p faulttest.Plan) {
 	dir := t.TempDir()
 	defer func() { // deferred because a failing bubble also ends the enclosing test
 		if t.Failed() {
-			t.Logf("reproduce seed %d with: go test ./deploy/faulttest -seeds 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(timeline, "\n"))
+			t.Logf("reproduce seed %d with: go test ./deploy/faulttest -seeds 1 -seed %d\n%s", p.Seed, p.Seed,
+				strings.Join(timeline, "\n"))
 		}
 	}()
 	synctest.Test(t, func(t *testing.T) {
@@ -70,7 +71,8 @@ func runHistory(t *testing.T, p faulttest.Plan) {
 		checkHistory(t, history)
 		known, unknown := history.Counts()
 		retried, replayed := history.Retries()
-		t.Logf("seed %d: %d members, %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed", p.Seed, p.Size, known, unknown, retried, replayed)
+		t.Logf("seed %d: %d members, %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed",
+			p.Seed, p.Size, known, unknown, retried, replayed)
 		if known < 15 {
 			t.Errorf("only %d operations have a known outcome, too few for a meaningful check", known)
 		}

@@ -92,7 +92,10 @@ func (s *Solo) Fill(ctx context.Context, record fleet.ClusterRecord, token fleet
 	}
 	for i := range 60 {
 		id := fleet.TenantID(fmt.Sprintf("t%d", i))
-		body := command.TenantPut{Put: command.Put{Create: true}, ID: id, Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}}
+		body := command.TenantPut{
+			Put: command.Put{Create: true}, ID: id,
+			Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+		}
 		if err := s.put(ctx, body, string(id)); err != nil {
 			return err
 		}
@@ -106,7 +109,9 @@ func (s *Solo) Fill(ctx context.Context, record fleet.ClusterRecord, token fleet
 }
 
 func (s *Solo) put(ctx context.Context, b command.Body, request string) error {
-	_, err := s.raft.Propose(ctx, command.Header{Time: time.Now().UTC(), RequestID: request, Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b)
+	_, err := s.raft.Propose(ctx, command.Header{
+		Time: time.Now().UTC(), RequestID: request, Actor: fleet.Actor{Name: "test", Party: fleet.Vendor},
+	}, b)
 	if t, ok := b.(command.TenantPut); ok && err == nil {
 		s.Ledger.Acknowledged(Mutation{RequestID: request, Object: "tenant/" + string(t.ID), Mark: string(t.ID)})
 	}

@@ -265,9 +265,12 @@ func (m *mount) setApplied(index uint64) {
 }
 
 // Create implements raft.SnapshotStore.
-func (m *mount) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (m *mount) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, _ raft.Transport,
+) (raft.SnapshotSink, error) {
 	return &sink{mount: m, meta: raft.SnapshotMeta{
-		Version: version, ID: fmt.Sprintf("%d-%d", term, index), Index: index, Term: term, Configuration: c, ConfigurationIndex: configIndex,
+		Version: version, ID: fmt.Sprintf("%d-%d", term, index), Index: index, Term: term, Configuration: c,
+		ConfigurationIndex: configIndex,
 	}}, nil
 }
 

@@ -53,7 +53,8 @@ func (p *Processes) Enroll(ctx context.Context, id fleet.NodeID) (EdgeNode, erro
 		return n, err
 	}
 	if err := p.create(ctx, "/v1/edge/enroll", fleet.EnrollRequest{
-		Token: created.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
+		Token: created.Secret, Node: id, CSR: string(csr), HPKE: hpke,
+		Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
 	}, &n.EnrollResponse); err != nil {
 		return n, err
 	}
@@ -98,13 +99,16 @@ func (p *Processes) Events(ctx context.Context, tenant fleet.TenantID) (map[flee
 	return out, nil
 }
 
-func (p *Processes) countEvents(ctx context.Context, id fleet.MemberID, tenant fleet.TenantID, counts map[fleet.EventID]int) error {
+func (p *Processes) countEvents(
+	ctx context.Context, id fleet.MemberID, tenant fleet.TenantID, counts map[fleet.EventID]int,
+) error {
 	for cursor := ""; ; {
 		query := url.Values{"limit": {"100"}}
 		if cursor != "" {
 			query.Set("cursor", cursor)
 		}
-		a, err := p.call(ctx, nil, id, p.operator, request{method: http.MethodGet, path: "/v1/tenants/" + string(tenant) + "/events?" + query.Encode()}, nil)
+		a, err := p.call(ctx, nil, id, p.operator,
+			request{method: http.MethodGet, path: "/v1/tenants/" + string(tenant) + "/events?" + query.Encode()}, nil)
 		if err == nil && a.status != http.StatusOK {
 			err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
 		}

@@ -50,7 +50,9 @@ func startAttack(t *testing.T, c *faulttest.Processes) *attackedNode {
 		t.Fatal(err)
 	}
 	a := &attackedNode{EdgeNode: n}
-	if a.spool, err = spool.Open(spool.Options{Dir: t.TempDir(), Node: n.Node, Boot: "b1", ResendAfter: 500 * time.Millisecond}); err != nil {
+	if a.spool, err = spool.Open(spool.Options{
+		Dir: t.TempDir(), Node: n.Node, Boot: "b1", ResendAfter: 500 * time.Millisecond,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	pool, err := mtls.PoolFromPEM([]byte(n.MemberCA))
@@ -58,8 +60,10 @@ func startAttack(t *testing.T, c *faulttest.Processes) *attackedNode {
 		t.Fatal(err)
 	}
 	nc, err := nats.Connect("", func(o *nats.Options) error { o.Servers = n.Buses; return nil },
-		nats.Secure(mtls.ClientTLS(n.Source, pool, mtls.MemberServerName(n.Cluster), nil)), nats.CustomInboxPrefix(n.Node.InboxPrefix()),
-		nats.RetryOnFailedConnect(true), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1), nats.IgnoreDiscoveredServers(),
+		nats.Secure(mtls.ClientTLS(n.Source, pool, mtls.MemberServerName(n.Cluster), nil)),
+		nats.CustomInboxPrefix(n.Node.InboxPrefix()),
+		nats.RetryOnFailedConnect(true), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1),
+		nats.IgnoreDiscoveredServers(),
 		nats.PingInterval(time.Second), nats.Timeout(3*time.Second),
 		// expected while members are killed; Publish reports the failure
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
@@ -127,7 +131,8 @@ func (a *attackedNode) checkDelivery(t *testing.T, c *faulttest.Processes) {
 	err := localfleet.Until(t.Context(), deliveryTimeout, 50*time.Millisecond, func(context.Context) error {
 		all = a.ledger()
 		if all.Stored != all.Detected {
-			return fleet.NewError(fleet.ErrUnavailable, "spool", "of %d events, %d are stored by a majority, and %d are in the spool", all.Detected, all.Stored, all.Spooled)
+			return fleet.NewError(fleet.ErrUnavailable, "spool",
+				"of %d events, %d are stored by a majority, and %d are in the spool", all.Detected, all.Stored, all.Spooled)
 		}
 		return nil
 	})
@@ -151,7 +156,8 @@ func (a *attackedNode) checkDelivery(t *testing.T, c *faulttest.Processes) {
 	if uint64(len(distinct)) != all.Detected {
 		t.Errorf("members store %d distinct events, want %d", len(distinct), all.Detected)
 	}
-	t.Logf("%d events delivered, the last %d within %s", all.Detected, all.Detected-before.Stored, time.Since(start).Round(time.Millisecond))
+	t.Logf("%d events delivered, the last %d within %s", all.Detected, all.Detected-before.Stored,
+		time.Since(start).Round(time.Millisecond))
 }
 
 // ledger returns the spool's event counts for the tenant.

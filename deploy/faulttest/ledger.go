@@ -143,7 +143,8 @@ func (l *Ledger) Published(m fleet.MemberID, h fleet.GroupManifest) {
 	defer l.mu.Unlock()
 	v := manifestVersion{h.Group, h.Kind, h.Version}
 	if root, known := l.manifests[v]; !known || root != h.Root {
-		l.addViolation("member %s published manifest %v with root %s, but the committed root is %q", m, v, h.Root.Short(), root)
+		l.addViolation("member %s published manifest %v with root %s, but the committed root is %q", m, v,
+			h.Root.Short(), root)
 	}
 }
 

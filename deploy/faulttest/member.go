@@ -142,7 +142,8 @@ func (p *process) serve() {
 	lib := blobs.New(p.store, k)
 	alive := nodes.New(nodes.Options{State: p.store, Proposer: p.raft, Now: p.now})
 	p.api.Store(api.New(api.Options{
-		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report, SupervisorReport: alive.ReportSupervisor, Audit: segments,
+		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report,
+		SupervisorReport: alive.ReportSupervisor, Audit: segments,
 		Checks:       func(context.Context) []fleet.Check { return nil },
 		PointsToEdge: func(context.Context, fleet.Host) (bool, error) { return false, nil },
 		Recheck:      func(fleet.HostName) {},
@@ -301,7 +302,8 @@ func (m *recordingFSM) Restore(rc io.ReadCloser) error {
 	if err := m.FSM.Restore(rc); err != nil {
 		return err
 	}
-	m.process.cluster.logf("%s: restored snapshot at index %d, was at index %d", m.process.id, m.process.store.Read().Index(), before)
+	m.process.cluster.logf("%s: restored snapshot at index %d, was at index %d", m.process.id,
+		m.process.store.Read().Index(), before)
 	m.process.cluster.Ledger.Applied(m.process.id, m.process.store.Read(), true)
 	return nil
 }
@@ -328,7 +330,9 @@ func (w *forwardTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	in := r.Clone(r.Context())
 	in.RequestURI, in.RemoteAddr = r.URL.RequestURI(), "192.0.2.1:1"
-	in.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}, VerifiedChains: [][]*x509.Certificate{{leaf, ca}}}
+	in.TLS = &tls.ConnectionState{
+		PeerCertificates: []*x509.Certificate{leaf}, VerifiedChains: [][]*x509.Certificate{{leaf, ca}},
+	}
 	res, err := w.cluster.members[to].handle(in)
 	if err != nil {
 		return nil, err
@@ -376,7 +380,9 @@ type response struct {
 }
 
 // call sends a client's request to a member.
-func (c *Cluster) call(ctx context.Context, rng *rand.Rand, to fleet.MemberID, token string, q request, body any) (response, error) {
+func (c *Cluster) call(
+	ctx context.Context, rng *rand.Rand, to fleet.MemberID, token string, q request, body any,
+) (response, error) {
 	var b []byte
 	if body != nil {
 		var err error
@@ -406,7 +412,10 @@ func (c *Cluster) call(ctx context.Context, rng *rand.Rand, to fleet.MemberID, t
 		return response{}, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	out := response{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
+	out := response{
+		status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"),
+		replayed: res.Header.Get("Idempotency-Replayed") == "true",
+	}
 	out.body, err = io.ReadAll(res.Body)
 	return out, err
 }

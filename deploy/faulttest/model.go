@@ -51,7 +51,8 @@ type output struct {
 func register(state string, in input, out output) (bool, string) {
 	switch in.verb {
 	case read:
-		return out.outcome == done && state == out.value && state != "" || out.outcome == absent && state == "" || out.outcome == unknown, state
+		return out.outcome == done && state == out.value && state != "" || out.outcome == absent && state == "" ||
+			out.outcome == unknown, state
 	case create, take:
 		return transition(state, in.value, state == "", out, conflict)
 	case write:

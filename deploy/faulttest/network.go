@@ -286,7 +286,9 @@ func (n *Network) partition(ctx context.Context, ids []fleet.MemberID, s Step, v
 		}
 	}
 	open, stalled := n.base, Link{Stalled: true}
-	if flaps, ok := map[Fault][2]Link{Flap: {stalled, stalled}, FlapInbound: {open, stalled}, FlapOutbound: {stalled, open}}[s.Fault]; ok {
+	if flaps, ok := map[Fault][2]Link{
+		Flap: {stalled, stalled}, FlapInbound: {open, stalled}, FlapOutbound: {stalled, open},
+	}[s.Fault]; ok {
 		for remaining := s.For; remaining > 0 && ctx.Err() == nil; remaining -= 400 * time.Millisecond {
 			set(flaps[0], flaps[1])
 			_ = sleep(ctx, 300*time.Millisecond)

@@ -55,13 +55,17 @@ const (
 
 // One sequence of processFaults and one of sideFaults run concurrently.
 var (
-	processFaults = []Fault{Crash, CrashAt, CrashAt, Stop, CrashAll, Pause, Isolate, Split, StallInbound, StallOutbound, Flap, FlapInbound, FlapOutbound, SlowNet}
-	sideFaults    = []Fault{SlowDisk, DiskError, DiskErrorAfterWrite, Clock, Snap, Resize}
+	processFaults = []Fault{
+		Crash, CrashAt, CrashAt, Stop, CrashAll, Pause, Isolate, Split, StallInbound, StallOutbound, Flap, FlapInbound,
+		FlapOutbound, SlowNet,
+	}
+	sideFaults = []Fault{SlowDisk, DiskError, DiskErrorAfterWrite, Clock, Snap, Resize}
 )
 
 // amounts holds the minimum and maximum of Step.By for each fault that uses it.
 var amounts = map[Fault][2]time.Duration{
-	Clock: {-5 * time.Hour, 5 * time.Hour}, SlowDisk: {5 * time.Millisecond, 400 * time.Millisecond}, SlowNet: {5 * time.Millisecond, 200 * time.Millisecond},
+	Clock: {-5 * time.Hour, 5 * time.Hour}, SlowDisk: {5 * time.Millisecond, 400 * time.Millisecond},
+	SlowNet: {5 * time.Millisecond, 200 * time.Millisecond},
 }
 
 // Step is one fault of a plan.
@@ -128,8 +132,10 @@ func randomSteps(rng *rand.Rand, p Plan, faults []Fault) (out []Step) {
 	}
 	for at := time.Duration(0); ; {
 		s := Step{
-			Fault: faults[rng.IntN(len(faults))], After: between(100*time.Millisecond, 1500*time.Millisecond), For: between(200*time.Millisecond, 3*time.Second),
-			Leader: rng.IntN(2) == 0, Victim: rng.IntN(p.Size), At: Failpoints[rng.IntN(len(Failpoints))], Order: rng.Perm(p.Size),
+			Fault: faults[rng.IntN(len(faults))], After: between(100*time.Millisecond, 1500*time.Millisecond),
+			For:    between(200*time.Millisecond, 3*time.Second),
+			Leader: rng.IntN(2) == 0, Victim: rng.IntN(p.Size), At: Failpoints[rng.IntN(len(Failpoints))],
+			Order: rng.Perm(p.Size),
 		}
 		if by, ok := amounts[s.Fault]; ok {
 			s.By = between(by[0], by[1])
@@ -263,7 +269,8 @@ func (p Plan) Run(c *Cluster) (*History, error) {
 	shared := &sharedToken{}
 	for i := range p.Clients {
 		w := &worker{
-			target: target{c, c.ids, c.operator, c.Ledger, ""}, history: h, number: i, nodeKeys: nodeKeys, token: shared, seen: map[string]fleet.Tenant{},
+			target: target{c, c.ids, c.operator, c.Ledger, ""}, history: h, number: i, nodeKeys: nodeKeys,
+			token: shared, seen: map[string]fleet.Tenant{},
 			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))),
 		}
 		wg.Go(func() { w.run(ctx) })

@@ -73,7 +73,8 @@ type realMember struct {
 // by rng.
 func StartProcesses(ctx context.Context, env *localfleet.Env, rng *rand.Rand) (_ *Processes, err error) {
 	p := &Processes{
-		Net: NewNetwork(0), Ledger: NewLedger(), SmallDisks: true, env: env, members: map[fleet.MemberID]*realMember{}, injected: map[Fault]int{}, start: time.Now(),
+		Net: NewNetwork(0), Ledger: NewLedger(), SmallDisks: true, env: env, members: map[fleet.MemberID]*realMember{},
+		injected: map[Fault]int{}, start: time.Now(),
 	}
 	if p.binary, err = env.Binary("controlplane"); err != nil {
 		return nil, err
@@ -121,7 +122,10 @@ func (p *Processes) add(ctx context.Context, id fleet.MemberID) error {
 		if err != nil {
 			return fmt.Errorf("start proxy for %s: %w", id, err)
 		}
-		go proxy{net: p.Net, member: id, from: localfleet.HostPort(m.proxyIP, port), to: localfleet.HostPort(m.listenIP, port), memberByPID: p.memberByPID}.run(ctx, l)
+		go proxy{
+			net: p.Net, member: id, from: localfleet.HostPort(m.proxyIP, port),
+			to: localfleet.HostPort(m.listenIP, port), memberByPID: p.memberByPID,
+		}.run(ctx, l)
 	}
 	if err := os.Mkdir(m.data, 0o700); err != nil {
 		return fmt.Errorf("create data directory of %s: %w", id, err)
@@ -206,7 +210,11 @@ func (p *Processes) initialize(ctx context.Context, rng *rand.Rand) error {
 	if err != nil {
 		return err
 	}
-	p.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS13}, DialContext: p.dial}}
+	p.http = &http.Client{
+		Transport: &http.Transport{
+			TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS13}, DialContext: p.dial,
+		},
+	}
 	if err := p.up(ctx, m); err != nil {
 		return err
 	}
@@ -251,7 +259,8 @@ func (p *Processes) join(ctx context.Context, m *realMember, rng *rand.Rand) err
 func (p *Processes) logf(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.timeline = append(p.timeline, fmt.Sprintf("%8s  ", time.Since(p.start).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
+	p.timeline = append(p.timeline, fmt.Sprintf("%8s  ", time.Since(p.start).Truncate(time.Millisecond))+
+		fmt.Sprintf(format, args...))
 }
 
 // Timeline returns the log of injected faults and other events, in order.
@@ -274,7 +283,9 @@ func (p *Processes) up(ctx context.Context, m *realMember) error {
 	if m.run != nil && m.run.Running() {
 		return nil
 	}
-	run, err := p.env.Start(localfleet.Command{Name: string(m.id), Path: p.binary, Args: []string{"run", "--config", m.config}})
+	run, err := p.env.Start(localfleet.Command{
+		Name: string(m.id), Path: p.binary, Args: []string{"run", "--config", m.config},
+	})
 	if err != nil {
 		return err
 	}
@@ -323,7 +334,9 @@ func (p *Processes) await(ctx context.Context, condition string, try func(contex
 }
 
 // call implements caller.
-func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, token string, q request, body any) (response, error) {
+func (p *Processes) call(
+	ctx context.Context, _ *rand.Rand, to fleet.MemberID, token string, q request, body any,
+) (response, error) {
 	var b []byte
 	if body != nil {
 		var err error
@@ -341,8 +354,11 @@ func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, t
 }
 
 // send sends a request with an already encoded body.
-func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q request, h http.Header, body []byte) (response, error) {
-	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+localfleet.HostPort(p.members[to].proxyIP, localfleet.PortAPI)+q.path, bytes.NewReader(body))
+func (p *Processes) send(
+	ctx context.Context, to fleet.MemberID, token string, q request, h http.Header, body []byte,
+) (response, error) {
+	r, err := http.NewRequestWithContext(ctx, q.method,
+		"https://"+localfleet.HostPort(p.members[to].proxyIP, localfleet.PortAPI)+q.path, bytes.NewReader(body))
 	if err != nil {
 		return response{}, err
 	}
@@ -360,7 +376,10 @@ func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q
 		return response{}, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	out := response{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
+	out := response{
+		status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"),
+		replayed: res.Header.Get("Idempotency-Replayed") == "true",
+	}
 	out.body, err = io.ReadAll(res.Body)
 	return out, err
 }

@@ -41,12 +41,14 @@ func TestRealProcesses_LinearizableUnderFaults(t *testing.T) {
 			checkHistory(t, history)
 			known, unknown := history.Counts()
 			retried, replayed := history.Retries()
-			t.Logf("seed %d: %v: %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed", p.Seed, p.Process, known, unknown, retried, replayed)
+			t.Logf("seed %d: %v: %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed",
+				p.Seed, p.Process, known, unknown, retried, replayed)
 			if known < faulttest.MinKnownOutcomes {
 				t.Errorf("only %d operations have a known outcome, too few for a meaningful check", known)
 			}
 			if t.Failed() {
-				t.Logf("reproduce seed %d with: go test ./deploy/faulttest -run RealProcesses -processes 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(c.Timeline(), "\n"))
+				t.Logf("reproduce seed %d with: go test ./deploy/faulttest -run RealProcesses -processes 1 -seed %d\n%s",
+					p.Seed, p.Seed, strings.Join(c.Timeline(), "\n"))
 				logTails(t, c.Dir()) // after Dump the tails contain only stack traces
 				c.Dump()
 				logTails(t, c.Dir())

@@ -38,7 +38,9 @@ const (
 
 // renewalFailpoints are the identity files that a renewal writes, in order. The victim is killed when the chosen file
 // changes.
-var renewalFailpoints = []Failpoint{"member.crt.new", "member.key.new", "member.key", "member.crt", "api.crt.new", "api.key", "api.crt"}
+var renewalFailpoints = []Failpoint{
+	"member.crt.new", "member.key.new", "member.key", "member.crt", "api.crt.new", "api.key", "api.crt",
+}
 
 const (
 	// killTimeout is how long the victim has to reach the kill point.
@@ -188,7 +190,10 @@ const KillDuringRestore Fault = "kill during restore"
 // killDuringRestore injects KillDuringRestore. It uploads the snapshot through a follower so that the client's
 // connection survives the leader's death.
 func (p *Processes) killDuringRestore(ctx context.Context, s Step) error {
-	if err := p.await(ctx, "all members to converge", func(ctx context.Context) error { _, err := p.commonState(ctx); return err }); err != nil {
+	if err := p.await(ctx, "all members to converge", func(ctx context.Context) error {
+		_, err := p.commonState(ctx)
+		return err
+	}); err != nil {
 		return err
 	}
 	leader := p.leader(ctx, p.members[p.ids[0]])
@@ -222,8 +227,10 @@ func (p *Processes) killDuringRestore(ctx context.Context, s Step) error {
 			return err
 		}
 		after, err := p.status(ctx, leader.id)
-		if got := after.Incarnation; err == nil && (got != next && got != next-1 || a.status == http.StatusCreated && got != next) {
-			err = fmt.Errorf("%w: incarnation went to %d from %d, but the restore returned %d", fleet.ErrCorrupt, got, next-1, a.status)
+		if got := after.Incarnation; err == nil && (got != next && got != next-1 ||
+			a.status == http.StatusCreated && got != next) {
+			err = fmt.Errorf("%w: incarnation went to %d from %d, but the restore returned %d", fleet.ErrCorrupt, got,
+				next-1, a.status)
 		}
 		if err == nil {
 			p.recordInjected(KillDuringRestore)
@@ -249,10 +256,14 @@ func (p *Processes) downloadSnapshot(ctx context.Context, from fleet.MemberID) (
 }
 
 // restore uploads a snapshot with an incarnation statement signed by the recovery key.
-func (p *Processes) restore(ctx context.Context, to fleet.MemberID, content []byte, incarnation uint64, manifestKeys [][]byte) (response, error) {
+func (p *Processes) restore(
+	ctx context.Context, to fleet.MemberID, content []byte, incarnation uint64, manifestKeys [][]byte,
+) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	signed, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: p.cluster.ID, Number: incarnation, ManifestKeys: manifestKeys, Time: time.Now()}, p.recovery)
+	signed, err := manifest.SignIncarnation(manifest.Incarnation{
+		Cluster: p.cluster.ID, Number: incarnation, ManifestKeys: manifestKeys, Time: time.Now(),
+	}, p.recovery)
 	if err != nil {
 		return response{}, err
 	}
@@ -262,7 +273,8 @@ func (p *Processes) restore(ctx context.Context, to fleet.MemberID, content []by
 	}
 	sum := sha256.Sum256(content)
 	return p.send(ctx, to, p.operator, request{method: http.MethodPost, path: "/v1/cluster/restores"}, http.Header{
-		"Content-Type": {snapshot.MediaType}, "Content-Digest": {"sha-256=:" + base64.StdEncoding.EncodeToString(sum[:]) + ":"},
+		"Content-Type":        {snapshot.MediaType},
+		"Content-Digest":      {"sha-256=:" + base64.StdEncoding.EncodeToString(sum[:]) + ":"},
 		"Edgefleet-Statement": {base64.StdEncoding.EncodeToString(text)},
 	}, content)
 }
@@ -285,7 +297,8 @@ func (p *Processes) sendRejectedRestore(ctx context.Context) error {
 		case a.status == http.StatusConflict:
 			return nil
 		default:
-			return fmt.Errorf("%w: restore with foreign keys: %s returned %d %.300s, want 409", fleet.ErrConflict, id, a.status, a.body)
+			return fmt.Errorf("%w: restore with foreign keys: %s returned %d %.300s, want 409", fleet.ErrConflict, id,
+				a.status, a.body)
 		}
 	}
 	return nil
@@ -341,7 +354,8 @@ func (p *Processes) replace(ctx context.Context, s Step, m *realMember) error {
 	if err := p.wipeData(m); err != nil {
 		return err
 	}
-	if err := p.await(detached, "rejoin of "+string(m.id), func(ctx context.Context) error { return p.tryJoin(ctx, m) }); err != nil {
+	if err := p.await(detached, "rejoin of "+string(m.id),
+		func(ctx context.Context) error { return p.tryJoin(ctx, m) }); err != nil {
 		return err
 	}
 	p.logf("%s: rejoined", m.id)
@@ -360,7 +374,9 @@ func (p *Processes) others(except fleet.MemberID) (out []*realMember) {
 
 // callAny tries each member except skip until one returns a status below 500 other than 429. It returns the response
 // and that member.
-func (p *Processes) callAny(ctx context.Context, skip fleet.MemberID, q request, body any) (a response, by *realMember, err error) {
+func (p *Processes) callAny(
+	ctx context.Context, skip fleet.MemberID, q request, body any,
+) (a response, by *realMember, err error) {
 	err = p.await(ctx, q.method+" "+q.path, func(ctx context.Context) error {
 		var callErr error
 		for _, by = range p.others(skip) {
@@ -382,7 +398,9 @@ func (p *Processes) callAny(ctx context.Context, skip fleet.MemberID, q request,
 // removeMember removes a member if it exists. It retries because the cluster may reject the removal during a partition.
 func (p *Processes) removeMember(ctx context.Context, id fleet.MemberID) error {
 	return p.await(ctx, "removal of "+string(id), func(ctx context.Context) error {
-		a, by, err := p.callAny(ctx, id, request{method: http.MethodDelete, path: "/v1/cluster/members/" + string(id), match: "*"}, nil)
+		a, by, err := p.callAny(ctx, id, request{
+			method: http.MethodDelete, path: "/v1/cluster/members/" + string(id), match: "*",
+		}, nil)
 		if err == nil && a.status >= http.StatusBadRequest && a.status != http.StatusNotFound {
 			err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, by.id, a.status, a.body)
 		}
@@ -392,7 +410,8 @@ func (p *Processes) removeMember(ctx context.Context, id fleet.MemberID) error {
 
 // joinArgs creates a join token and returns the arguments for controlplane join.
 func (p *Processes) joinArgs(ctx context.Context, m *realMember) ([]string, error) {
-	a, by, err := p.callAny(ctx, m.id, request{method: http.MethodPost, path: "/v1/join-tokens"}, apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
+	a, by, err := p.callAny(ctx, m.id, request{method: http.MethodPost, path: "/v1/join-tokens"},
+		apiv1.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err == nil && a.status != http.StatusCreated {
 		err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, by.id, a.status, a.body)
 	}
@@ -403,7 +422,10 @@ func (p *Processes) joinArgs(ctx context.Context, m *realMember) ([]string, erro
 	if err != nil {
 		return nil, fmt.Errorf("create join token for %s: %w", m.id, err)
 	}
-	return []string{"join", "--config", m.config, "--token", created.Secret, "--address", localfleet.HostPort(by.proxyIP, localfleet.PortAPI)}, nil
+	return []string{
+		"join", "--config", m.config, "--token", created.Secret, "--address",
+		localfleet.HostPort(by.proxyIP, localfleet.PortAPI),
+	}, nil
 }
 
 // tryJoin runs one join into an empty directory. A failed join may still have registered the member, so it is then

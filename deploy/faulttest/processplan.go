@@ -28,7 +28,10 @@ const (
 // Twelve consecutive seeds cover all firstFaults. Most plans add one of secondFaults, and the pairing changes every
 // twelve seeds. restartOrders lists the permutations of three members.
 var (
-	firstFaults   = []Fault{KillDuringRestore, CrashAll, Freeze, Replace, WipeNATS, KillDuringSnapshot, FullDisk, CrashAll, KillDuringRenewal, Replace, FlapOutbound, FlapInbound}
+	firstFaults = []Fault{
+		KillDuringRestore, CrashAll, Freeze, Replace, WipeNATS, KillDuringSnapshot, FullDisk, CrashAll,
+		KillDuringRenewal, Replace, FlapOutbound, FlapInbound,
+	}
 	secondFaults  = []Fault{Freeze, StallOutbound, Split, Crash, Flap, SlowNet, Isolate}
 	restartOrders = [][]int{{0, 1, 2}, {0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}}
 )
@@ -85,7 +88,8 @@ func (p Plan) RunOn(ctx context.Context, c *Processes) (*History, []MemberState,
 	wg.Go(func() { defer cancel(); h.waitForOutcomes(work, p.Length) })
 	for i := range p.Clients {
 		w := &worker{
-			target: target{c, c.ids, c.operator, c.Ledger, fmt.Sprintf("s%d-", p.Seed)}, history: h, number: i, seen: map[string]fleet.Tenant{}, nodeKeys: nodeKeys, token: shared, seed: p.Seed,
+			target: target{c, c.ids, c.operator, c.Ledger, fmt.Sprintf("s%d-", p.Seed)}, history: h, number: i,
+			seen: map[string]fleet.Tenant{}, nodeKeys: nodeKeys, token: shared, seed: p.Seed,
 			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))),
 		}
 		wg.Go(func() { w.run(work) })

@@ -70,7 +70,12 @@ func (f Failure) apply(m *dns.Msg, name string) bool {
 	case NXDomain:
 		m.Rcode = dns.RcodeNameError
 	case WrongTarget:
-		m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET, Ttl: 1}, Target: "elsewhere.example."}}
+		m.Answer = []dns.RR{
+			&dns.CNAME{
+				Hdr:    dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET, Ttl: 1},
+				Target: "elsewhere.example.",
+			},
+		}
 	case ServFail:
 		m.Rcode = dns.RcodeServerFailure
 	case NoResponse:

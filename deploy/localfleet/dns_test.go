@@ -131,18 +131,45 @@ func TestDNSServer_Resolve(t *testing.T) {
 		code  string
 		want  []string
 	}{
-		"local record":       {"shop.example", dns.TypeA, "NOERROR", []string{"shop.example. A 192.0.2.1", "shop.example. A 192.0.2.2"}},
-		"case insensitive":   {"SHOP.example", dns.TypeCAA, "NOERROR", []string{`shop.example. CAA 0 issue "letsencrypt.org"`}},
+		"local record": {
+			"shop.example", dns.TypeA, "NOERROR", []string{"shop.example. A 192.0.2.1", "shop.example. A 192.0.2.2"},
+		},
+		"case insensitive": {
+			"SHOP.example", dns.TypeCAA, "NOERROR", []string{`shop.example. CAA 0 issue "letsencrypt.org"`},
+		},
 		"text with spaces":   {"shop.example", dns.TypeTXT, "NOERROR", []string{`shop.example. TXT "hello world"`}},
 		"no record of type":  {"shop.example", dns.TypeAAAA, "NOERROR", nil},
 		"empty non-terminal": {"example", dns.TypeA, "NOERROR", nil},
 		"no such name":       {"other.test", dns.TypeA, "NXDOMAIN", nil},
-		"CNAME into edge zone with one member down": {"api.shop.example", dns.TypeA, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
-		"two CNAMEs":          {"www.shop.example", dns.TypeA, "NOERROR", []string{"www.shop.example. CNAME api.shop.example.", "api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
-		"CNAME query":         {"api.shop.example", dns.TypeCNAME, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example."}},
-		"ACME challenge":      {"_acme-challenge.api.shop.example", dns.TypeTXT, "NOERROR", []string{"_acme-challenge.api.shop.example. CNAME L1.dcv.edge.example.", `l1.dcv.edge.example. TXT "proof"`}},
-		"dangling CNAME":      {"gone.shop.example", dns.TypeA, "NXDOMAIN", []string{"gone.shop.example. CNAME nothing.edge.example."}},
-		"delegation":          {"edge.example", dns.TypeNS, "NOERROR", []string{"edge.example. NS m1.ns.edge.example.", "edge.example. NS m2.ns.edge.example."}},
+		"CNAME into edge zone with one member down": {
+			"api.shop.example", dns.TypeA,
+			"NOERROR",
+			[]string{
+				"api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2",
+			},
+		},
+		"two CNAMEs": {
+			"www.shop.example", dns.TypeA,
+			"NOERROR",
+			[]string{
+				"www.shop.example. CNAME api.shop.example.", "api.shop.example. CNAME l1.edge.example.",
+				"l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2",
+			},
+		},
+		"CNAME query": {
+			"api.shop.example", dns.TypeCNAME, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example."},
+		},
+		"ACME challenge": {
+			"_acme-challenge.api.shop.example", dns.TypeTXT, "NOERROR",
+			[]string{"_acme-challenge.api.shop.example. CNAME L1.dcv.edge.example.", `l1.dcv.edge.example. TXT "proof"`},
+		},
+		"dangling CNAME": {
+			"gone.shop.example", dns.TypeA, "NXDOMAIN", []string{"gone.shop.example. CNAME nothing.edge.example."},
+		},
+		"delegation": {
+			"edge.example", dns.TypeNS, "NOERROR",
+			[]string{"edge.example. NS m1.ns.edge.example.", "edge.example. NS m2.ns.edge.example."},
+		},
 		"name server address": {"m2.ns.edge.example", dns.TypeA, "NOERROR", []string{"m2.ns.edge.example. A 127.0.0.1"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -130,7 +130,8 @@ func (e *Env) MemoryDir() (string, error) {
 func (e *Env) Binary(name string) (string, error) {
 	path := filepath.Join(e.Binaries, name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fleet.NewError(fleet.ErrNotFound, "binaries", "%s not found: run 'make load' or 'make build', or set --binaries", path)
+		return "", fleet.NewError(fleet.ErrNotFound, "binaries",
+			"%s not found: run 'make load' or 'make build', or set --binaries", path)
 	}
 	return path, nil
 }

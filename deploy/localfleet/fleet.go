@@ -167,7 +167,9 @@ func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	for _, id := range ids {
 		g.Go(func() error {
 			return retryCall(ctx, func(ctx context.Context) error {
-				_, err := f.Client.CreateTenant(ctx, apiv1.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
+				_, err := f.Client.CreateTenant(ctx, apiv1.TenantCreate{
+					ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback,
+				})
 				return err
 			})
 		})
@@ -192,7 +194,11 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 		c := &cs[i]
 		g.Go(func() error {
 			if err := retryCall(ctx, func(ctx context.Context) error {
-				_, err := f.Client.CreateHost(ctx, c.Tenant, apiv1.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
+				_, err := f.Client.CreateHost(ctx,
+					c.Tenant, apiv1.HostCreate{
+						Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}},
+						Mode: cmp.Or(c.Mode, fleet.ModeBlock),
+					})
 				return err
 			}); err != nil {
 				return fmt.Errorf("add %s: %w", c.Host, err)

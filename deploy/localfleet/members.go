@@ -141,7 +141,10 @@ func (m *Member) Start(ctx context.Context) error {
 
 // Launch starts a stopped member without waiting.
 func (m *Member) Launch() (err error) {
-	m.Process, err = m.cluster.env.Start(Command{Name: filepath.Base(filepath.Dir(m.data)) + "-" + string(m.ID), Path: m.cluster.binary, Args: []string{"run", "--config", m.config}})
+	m.Process, err = m.cluster.env.Start(Command{
+		Name: filepath.Base(filepath.Dir(m.data)) + "-" + string(m.ID), Path: m.cluster.binary,
+		Args: []string{"run", "--config", m.config},
+	})
 	return err
 }
 
@@ -197,7 +200,8 @@ func (c *Members) Join(ctx context.Context, name string) (*Member, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create join token: %w", err)
 	}
-	if _, err := c.env.RunTool(ctx, name+"-join-"+string(m.ID), c.binary, "join", "--config", m.config, "--token", token.Secret, "--address", c.All[0].API()); err != nil {
+	if _, err := c.env.RunTool(ctx, name+"-join-"+string(m.ID), c.binary, "join", "--config", m.config, "--token",
+		token.Secret, "--address", c.All[0].API()); err != nil {
 		return nil, err
 	}
 	return m, m.Launch()
@@ -246,7 +250,8 @@ func (c *Members) WaitVoters(ctx context.Context, n int) error {
 			}
 		}
 		if voters != n || st.Leader == "" {
-			return fleet.NewError(fleet.ErrUnavailable, "cluster", "%d of %d members are voters, leader is %q", voters, n, st.Leader)
+			return fleet.NewError(fleet.ErrUnavailable, "cluster", "%d of %d members are voters, leader is %q",
+				voters, n, st.Leader)
 		}
 		return nil
 	})
@@ -278,7 +283,8 @@ func (c *Members) WaitCaughtUp(ctx context.Context) error {
 		if err := Until(ctx, startTimeout, 20*time.Millisecond, func(ctx context.Context) error {
 			st, err := m.status(ctx)
 			if err == nil && st.Applied < want.Applied {
-				err = fleet.NewError(fleet.ErrUnavailable, "member", "member %s has applied %d of %d", m.ID, st.Applied, want.Applied)
+				err = fleet.NewError(fleet.ErrUnavailable, "member", "member %s has applied %d of %d", m.ID,
+					st.Applied, want.Applied)
 			}
 			return err
 		}); err != nil {

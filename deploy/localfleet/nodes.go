@@ -143,32 +143,36 @@ func (c *Members) WaitConverged(ctx context.Context, n int) error {
 	}
 	var last string
 	since := time.Now()
-	return Until(ctx, startTimeout, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2), func(ctx context.Context) error {
-		all, err := cl.ListNodes(ctx, client.NodeFilter{})
-		if err != nil {
-			return err
-		}
-		distinct := map[string]bool{}
-		for _, node := range all {
-			var roots strings.Builder
-			for _, kind := range fleet.TenantKinds {
-				h, ok := node.Observed.Manifest(kind)
-				if !ok || h.Reason != "" {
-					return fleet.NewError(fleet.ErrUnavailable, "nodes", "node %s has not applied its %s yet: %s", node.ID, kind, h.Reason)
+	return Until(ctx, startTimeout, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2),
+		func(ctx context.Context) error {
+			all, err := cl.ListNodes(ctx, client.NodeFilter{})
+			if err != nil {
+				return err
+			}
+			distinct := map[string]bool{}
+			for _, node := range all {
+				var roots strings.Builder
+				for _, kind := range fleet.TenantKinds {
+					h, ok := node.Observed.Manifest(kind)
+					if !ok || h.Reason != "" {
+						return fleet.NewError(fleet.ErrUnavailable, "nodes", "node %s has not applied its %s yet: %s",
+							node.ID, kind, h.Reason)
+					}
+					roots.WriteString(string(h.Root))
 				}
-				roots.WriteString(string(h.Root))
+				current := roots.String()
+				distinct[current] = true
+				if current != last {
+					last, since = current, time.Now()
+				}
 			}
-			current := roots.String()
-			distinct[current] = true
-			if current != last {
-				last, since = current, time.Now()
+			if len(all) < n || len(distinct) != 1 || time.Since(since) < convergedFor {
+				return fleet.NewError(fleet.ErrUnavailable, "nodes",
+					"%d nodes run %d different sets of manifests, last change %s ago", len(all), len(distinct),
+					time.Since(since).Round(time.Second))
 			}
-		}
-		if len(all) < n || len(distinct) != 1 || time.Since(since) < convergedFor {
-			return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d nodes run %d different sets of manifests, last change %s ago", len(all), len(distinct), time.Since(since).Round(time.Second))
-		}
-		return nil
-	})
+			return nil
+		})
 }
 
 func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (*Node, error) {
@@ -226,7 +230,8 @@ func (n *Node) CPUTime() (time.Duration, error) {
 func (n *Node) WorkerPID() (int, error) {
 	children := n.Children()
 	if len(children) != 1 {
-		return 0, fleet.NewError(fleet.ErrUnavailable, "node", "supervisor of %s has %d children, want 1", n.ID, len(children))
+		return 0, fleet.NewError(fleet.ErrUnavailable, "node", "supervisor of %s has %d children, want 1",
+			n.ID, len(children))
 	}
 	return children[0], nil
 }

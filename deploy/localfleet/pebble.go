@@ -185,7 +185,10 @@ func (e *Env) StartPebble(ctx context.Context, resolver *DNSServer) (*Pebble, er
 		return nil, err
 	}
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: serverRoots}, MaxIdleConnsPerHost: 64}
-	p := &Pebble{PebbleConfig: c, RootsFile: filepath.Join(c.Dir, "roots.pem"), HTTP: &http.Client{Timeout: time.Minute, Transport: transport}}
+	p := &Pebble{
+		PebbleConfig: c, RootsFile: filepath.Join(c.Dir, "roots.pem"),
+		HTTP: &http.Client{Timeout: time.Minute, Transport: transport},
+	}
 	if p.Process, err = e.Start(Command{Name: "ca", Path: self, Args: c.Args()}); err != nil {
 		return nil, err
 	}

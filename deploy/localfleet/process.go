@@ -181,7 +181,8 @@ func (p *Process) Stop() error {
 		return nil
 	}
 	p.Kill()
-	return fleet.NewError(fleet.ErrTimeout, "process", "%s did not stop within %s and was killed; %s", p.Name, stopGrace, p.Tail())
+	return fleet.NewError(fleet.ErrTimeout, "process", "%s did not stop within %s and was killed; %s", p.Name,
+		stopGrace, p.Tail())
 }
 
 func (p *Process) exitError() error {

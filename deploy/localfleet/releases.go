@@ -20,7 +20,12 @@ type Releases struct {
 
 // EnableReleases initializes release signing. It applies to nodes that are started afterwards.
 func (c *Members) EnableReleases(ctx context.Context) (*Releases, error) {
-	r := &Releases{members: c, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
+	r := &Releases{
+		members: c, Releaser: releaser.Releaser{
+			Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA,
+			TokenFile: filepath.Join(c.All[0].Data(), "operator.token"),
+		},
+	}
 	for _, m := range c.All {
 		r.Addrs = append(r.Addrs, m.API())
 	}
@@ -41,13 +46,17 @@ func (r *Releases) SetPolicy(ctx context.Context, p fleet.RolloutPolicy) error {
 // Roll rolls out a release to all nodes and returns the rollout once it has finished, successfully or not. If observe
 // is not nil, it receives the rollout several times per second. The rollout is read from the members in via, or from
 // any member.
-func (r *Releases) Roll(ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member) (apiv1.Rollout, error) {
+func (r *Releases) Roll(
+	ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member,
+) (apiv1.Rollout, error) {
 	var current apiv1.Rollout
 	cl, err := r.members.Client(via...)
 	if err != nil {
 		return current, err
 	}
-	started, err := cl.StartRollout(ctx, apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
+	started, err := cl.StartRollout(ctx, apiv1.RolloutStart{
+		RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version},
+	})
 	if err != nil {
 		return current, fmt.Errorf("start rollout of %s: %w", version, err)
 	}
@@ -61,7 +70,8 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 			observe(current.NodeRollout)
 		}
 		if current.IsBusy() {
-			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", current.ID, version, current.State, current.Wave, current.Detail, current.WaitingFor)
+			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", current.ID,
+				version, current.State, current.Wave, current.Detail, current.WaitingFor)
 		}
 		return nil
 	})

@@ -195,7 +195,8 @@ func TestRun_LightClientTimeoutIsNotOverQuota(t *testing.T) {
 		c := newController(admission.Options{CPUs: 1})
 		flood(t, c, "a", 1, 1, work{large.size, time.Minute})
 		synctest.Wait()
-		if _, err := inspect(t.Context(), c, "a", 0, large); !errors.Is(err, admission.ErrOverloaded) || errors.Is(err, admission.ErrOverQuota) {
+		if _, err := inspect(t.Context(), c, "a", 0, large); !errors.Is(err, admission.ErrOverloaded) ||
+			errors.Is(err, admission.ErrOverQuota) {
 			t.Errorf("got %v, want ErrOverloaded", err)
 		}
 	})

@@ -212,7 +212,8 @@ func (c *Controller) nextOf(tn *tenant) *job {
 			best = j
 			continue
 		}
-		if diff := cl.used + j.estimate - best.client.used - best.estimate; diff < 0 || diff == 0 && j.rank.Before(best.rank) {
+		if diff := cl.used + j.estimate - best.client.used - best.estimate; diff < 0 ||
+			diff == 0 && j.rank.Before(best.rank) {
 			best = j
 		}
 	}

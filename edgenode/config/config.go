@@ -171,7 +171,8 @@ func (s Config) validate() error {
 		}
 	}
 	if !filepath.IsAbs(s.Patch.Dir) {
-		return fleet.Invalid("patch.dir", "%q is not an absolute path: use a path such as /var/lib/edgefleet/patch", s.Patch.Dir)
+		return fleet.Invalid("patch.dir", "%q is not an absolute path: use a path such as /var/lib/edgefleet/patch",
+			s.Patch.Dir)
 	}
 	if n := len(s.Addresses); n == 0 || n > 16 {
 		return fleet.Invalid("addresses", "%d addresses: list 1 to 16 public IP addresses of this node", n)
@@ -237,8 +238,10 @@ func (s Config) checkRanges() error {
 			return fleet.Invalid(d.field, "%s is out of range: use %s to %s", d.value, d.low, d.high)
 		}
 	}
-	if len(s.TrustedProxies) > 1_000 || slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Bits() == 0 }) {
-		return fleet.Invalid("trusted_proxies", "list at most 1000 address ranges such as 198.51.100.0/24; a /0 range is not allowed")
+	if len(s.TrustedProxies) > 1_000 ||
+		slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Bits() == 0 }) {
+		return fleet.Invalid("trusted_proxies",
+			"list at most 1000 address ranges such as 198.51.100.0/24; a /0 range is not allowed")
 	}
 	if len(s.GeoFiles) > 8 {
 		return fleet.Invalid("geo_files", "%d databases: list at most 8", len(s.GeoFiles))
@@ -250,7 +253,8 @@ func (s Config) checkRanges() error {
 		return fleet.Invalid("waf.body_limit", "%d bytes is out of range: use 1024 to 8388608", s.WAF.BodyLimit)
 	}
 	if s.WAF.BufferBytes < 4*s.WAF.BodyLimit {
-		return fleet.Invalid("waf.buffer_bytes", "%d bytes is too small: use at least %d, which is 4 times waf.body_limit", s.WAF.BufferBytes, 4*s.WAF.BodyLimit)
+		return fleet.Invalid("waf.buffer_bytes",
+			"%d bytes is too small: use at least %d, which is 4 times waf.body_limit", s.WAF.BufferBytes, 4*s.WAF.BodyLimit)
 	}
 	for _, n := range []struct {
 		field           string

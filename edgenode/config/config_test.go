@@ -34,14 +34,19 @@ func TestLoad_Defaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := config.Config{
-		DataDir: "/var/lib/edgefleet", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")},
+		DataDir:      "/var/lib/edgefleet",
+		Addresses:    []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")},
 		ControlPlane: []string{"cp1.example.net:8443"}, HTTPSListen: ":443", HTTPListen: ":80", AdminListen: "127.0.0.1:9180",
-		PollInterval: 30 * time.Second, HeartbeatInterval: 5 * time.Second, DrainTimeout: 15 * time.Second, DNSDrainDelay: 25 * time.Second,
-		WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10, BufferBytes: 64 << 20}, LogLevel: "info", LogFormat: "text",
-		Limits: config.Limits{HeaderBytes: 64 << 10, Streams: 128, Requests: 10_000},
+		PollInterval: 30 * time.Second, HeartbeatInterval: 5 * time.Second, DrainTimeout: 15 * time.Second,
+		DNSDrainDelay: 25 * time.Second,
+		WAF:           config.WAF{Paranoia: 1, BodyLimit: 128 << 10, BufferBytes: 64 << 20}, LogLevel: "info",
+		LogFormat: "text",
+		Limits:    config.Limits{HeaderBytes: 64 << 10, Streams: 128, Requests: 10_000},
 		Patch: config.Patch{
-			Dir: "/var/lib/edgefleet/patch", Root: "/", Stop: []string{"systemctl", "stop", "edgefleet-edge.service", "edgefleet-edge-*.socket"},
-			Start: []string{"systemctl", "start", "edgefleet-edge-*.socket", "edgefleet-edge.service"}, Reboot: []string{"systemctl", "reboot"},
+			Dir: "/var/lib/edgefleet/patch", Root: "/",
+			Stop:   []string{"systemctl", "stop", "edgefleet-edge.service", "edgefleet-edge-*.socket"},
+			Start:  []string{"systemctl", "start", "edgefleet-edge-*.socket", "edgefleet-edge.service"},
+			Reboot: []string{"systemctl", "reboot"},
 		},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Addr{})); diff != "" {
@@ -56,9 +61,15 @@ func TestLoad_ErrorsNameLineAndField(t *testing.T) {
 		{"duplicate field", minimal + "data_dir: /x\n", "edge.yaml:4: "},
 		{"invalid duration", minimal + "poll_interval: soon\n", "edge.yaml:4: poll_interval: "},
 		{"invalid address", "data_dir: /x\naddresses: [here]\n", "edge.yaml:2: "},
-		{"value out of range", minimal + "heartbeat_interval: 1h\n", "edge.yaml:4: heartbeat_interval: 1h0m0s is out of range"},
+		{
+			"value out of range", minimal + "heartbeat_interval: 1h\n",
+			"edge.yaml:4: heartbeat_interval: 1h0m0s is out of range",
+		},
 		{"nested value out of range", minimal + "waf:\n  paranoia: 9\n", "edge.yaml:5: waf.paranoia: 9 is not"},
-		{"buffer smaller than body", minimal + "waf:\n  buffer_bytes: 1000\n", "edge.yaml:5: waf.buffer_bytes: 1000 bytes is too small"},
+		{
+			"buffer smaller than body", minimal + "waf:\n  buffer_bytes: 1000\n",
+			"edge.yaml:5: waf.buffer_bytes: 1000 bytes is too small",
+		},
 		{"limit out of range", minimal + "limits:\n  streams: -1\n", "edge.yaml:5: limits.streams: -1 is out of range"},
 		{"invalid listen address", minimal + "https_listen: nine\n", "edge.yaml:4: https_listen: "},
 		{"relative data directory", strings.Replace(minimal, "/var", "var", 1), "edge.yaml:1: data_dir: "},
@@ -85,7 +96,8 @@ func TestLoad_ErrorsNameLineAndField(t *testing.T) {
 }
 
 func TestLoad_MissingFile(t *testing.T) {
-	if _, err := config.Load(filepath.Join(t.TempDir(), "none.yaml")); err == nil || !strings.Contains(err.Error(), "none.yaml") {
+	if _, err := config.Load(filepath.Join(t.TempDir(), "none.yaml")); err == nil ||
+		!strings.Contains(err.Error(), "none.yaml") {
 		t.Errorf("got %v", err)
 	}
 }

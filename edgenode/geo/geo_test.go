@@ -65,7 +65,8 @@ func database(t *testing.T, record []any) string {
 	tree := []byte{0, 0, nodes, 0, 0, nodes + 16}
 	b := append(append(tree, make([]byte, 16)...), encode(record)...)
 	b = append(append(b, "\xab\xcd\xefMaxMind.com"...), encode([]any{
-		"binary_format_major_version", uint16(2), "binary_format_minor_version", uint16(0), "build_epoch", uint64(1), "database_type", "Test",
+		"binary_format_major_version", uint16(2), "binary_format_minor_version", uint16(0), "build_epoch", uint64(1),
+		"database_type", "Test",
 		"description",
 		[]any{},
 		"ip_version", uint16(4), "languages",

@@ -52,7 +52,8 @@ func (l *controlConn) send(v any) error {
 		return fmt.Errorf("encode control message: %w", err)
 	}
 	if len(b) >= maxMessageBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "control", "control message of %d bytes; the limit is %d", len(b), maxMessageBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "control", "control message of %d bytes; the limit is %d", len(b),
+			maxMessageBytes)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

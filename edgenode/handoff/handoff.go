@@ -161,9 +161,13 @@ type Worker struct {
 func Inherit() (*Worker, error) {
 	names, ok := os.LookupEnv(socketsEnv)
 	if !ok {
-		return nil, fleet.Invalid("supervisor", "edgenode must be started by edgesupervisor, which passes it the listening sockets: run edgesupervisor")
+		return nil, fleet.Invalid("supervisor",
+			"edgenode must be started by edgesupervisor, which passes it the listening sockets: run edgesupervisor")
 	}
-	w := &Worker{Listeners: map[string]net.Listener{}, Instance: os.Getenv(instanceEnv), commands: make(chan Command), serve: make(chan struct{})}
+	w := &Worker{
+		Listeners: map[string]net.Listener{}, Instance: os.Getenv(instanceEnv), commands: make(chan Command),
+		serve: make(chan struct{}),
+	}
 	if err := errors.Join(os.Unsetenv(socketsEnv), os.Unsetenv(instanceEnv)); err != nil {
 		return nil, fmt.Errorf("inherit sockets: %w", err)
 	}

@@ -74,7 +74,8 @@ func Open(dir string) (*Identity, error) {
 // parseTrust validates id.Trust and decodes its CAs and keys.
 func (id *Identity) parseTrust() error {
 	t := id.Trust
-	if err := errors.Join(fleet.ValidateID("node", t.Node), fleet.ValidateID("group", t.Group), fleet.ValidateID("cluster", t.Cluster)); err != nil {
+	if err := errors.Join(fleet.ValidateID("node", t.Node), fleet.ValidateID("group", t.Group),
+		fleet.ValidateID("cluster", t.Cluster)); err != nil {
 		return err
 	}
 	var err error
@@ -97,7 +98,8 @@ func (id *Identity) parseTrust() error {
 }
 
 func errCorrupt(dir, file string, err error) error {
-	return fleet.NewError(fleet.ErrCorrupt, "identity", "%s is corrupt: %v; restore it, or remove %s and enroll again with a new join token",
+	return fleet.NewError(fleet.ErrCorrupt, "identity",
+		"%s is corrupt: %v; restore it, or remove %s and enroll again with a new join token",
 		filepath.Join(dir, file), err, dir)
 }
 
@@ -164,7 +166,8 @@ func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 	if err := check.parseTrust(); err != nil {
 		return fmt.Errorf("invalid control plane response: %w", err)
 	}
-	if err := mtls.WriteIdentity(filepath.Join(dir, certFile), filepath.Join(dir, keyFile), []byte(r.Certificate), keyPEM); err != nil {
+	if err := mtls.WriteIdentity(filepath.Join(dir, certFile), filepath.Join(dir, keyFile), []byte(r.Certificate),
+		keyPEM); err != nil {
 		return err
 	}
 	r.Certificate = ""

@@ -39,7 +39,8 @@ func (h *Patcher) fetch(ctx context.Context, p fleet.PatchPlan) (needed bool, er
 	}
 	for _, c := range parseChanges(text) {
 		if c.removes || !slices.Contains(missing, c.name+"="+c.to) {
-			return false, fleet.NewError(fleet.ErrDenied, "packages", "the plan would also change %s (%s), which it does not list: create a plan that includes it", c.name, c.to)
+			return false, fleet.NewError(fleet.ErrDenied, "packages",
+				"the plan would also change %s (%s), which it does not list: create a plan that includes it", c.name, c.to)
 		}
 	}
 	_, err = h.apt(ctx, append([]string{"--download-only", "install"}, missing...)...)
@@ -59,7 +60,8 @@ func (h *Patcher) install(ctx context.Context, p fleet.PatchPlan) error {
 		return err
 	}
 	if missing, err = h.missing(ctx, p); err == nil && len(missing) > 0 {
-		err = fleet.NewError(fleet.ErrUnavailable, "packages", "the package manager succeeded, but these packages are not installed: %s", strings.Join(missing, ", "))
+		err = fleet.NewError(fleet.ErrUnavailable, "packages",
+			"the package manager succeeded, but these packages are not installed: %s", strings.Join(missing, ", "))
 	}
 	return err
 }
@@ -82,7 +84,8 @@ func (h *Patcher) missing(ctx context.Context, p fleet.PatchPlan) (out []string,
 // present.
 func isInstalled(ctx context.Context, want fleet.PackageVersion) (bool, error) {
 	// dpkg-query fails for unknown packages.
-	text, _ := exec.CommandContext(ctx, "dpkg-query", "--show", "--showformat", `${db:Status-Abbrev}${Version}\n`, want.Name).Output()
+	text, _ := exec.CommandContext(ctx, "dpkg-query", "--show", "--showformat", `${db:Status-Abbrev}${Version}\n`,
+		want.Name).Output()
 	found := false
 	for line := range strings.Lines(string(text)) {
 		version, ok := strings.CutPrefix(strings.TrimSpace(line), "ii ")
@@ -104,7 +107,8 @@ func isInstalled(ctx context.Context, want fleet.PackageVersion) (bool, error) {
 // apt runs apt-get non-interactively. It never removes packages and preserves modified configuration files.
 func (h *Patcher) apt(ctx context.Context, args ...string) (string, error) {
 	return h.run(ctx, h.lock, append([]string{
-		"apt-get", "--yes", "--no-remove", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=600", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
+		"apt-get", "--yes", "--no-remove", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=600", "-o",
+		"Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	}, args...)...)
 }
 
@@ -140,7 +144,8 @@ func (h *Patcher) run(ctx context.Context, lock *os.File, args ...string) (strin
 	}
 	output, readErr := os.ReadFile(path)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(strings.ToValidUTF8(string(output[max(0, len(output)-maxErrorOutput):]), "")))
+		return "", fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err,
+			strings.TrimSpace(strings.ToValidUTF8(string(output[max(0, len(output)-maxErrorOutput):]), "")))
 	}
 	return string(output), readErr
 }

@@ -61,8 +61,9 @@ func runPatcher(work string) error {
 func newPatcher(work string) *patch.Patcher {
 	command := func(action string) []string { return []string{"/bin/sh", filepath.Join(work, "node.sh"), action} }
 	return &patch.Patcher{
-		Dir: filepath.Join(work, "patch"), System: patch.System{Root: filepath.Join(work, "root"), PlansDir: filepath.Join(work, "patch")},
-		Stop: command("stop"), Start: command("start"), Reboot: command("reboot"),
+		Dir:    filepath.Join(work, "patch"),
+		System: patch.System{Root: filepath.Join(work, "root"), PlansDir: filepath.Join(work, "patch")},
+		Stop:   command("stop"), Start: command("start"), Reboot: command("reboot"),
 		CheckServing: func(ctx context.Context) error { return handoff.Ping(ctx, os.Getenv(nodeEnv)) },
 		Log:          slog.New(slog.NewTextHandler(os.Stderr, nil)), StartTimeout: 10 * time.Second,
 	}
@@ -86,7 +87,9 @@ func newRoot(t *testing.T) *root {
 }
 
 func (r *root) system() patch.System {
-	return patch.System{Root: r.Dir, CacheFile: filepath.Join(r.Work, "system.json"), PlansDir: filepath.Join(r.Work, "patch")}
+	return patch.System{
+		Root: r.Dir, CacheFile: filepath.Join(r.Work, "system.json"), PlansDir: filepath.Join(r.Work, "patch"),
+	}
 }
 
 func (r *root) touch(path string, at time.Time) {

@@ -68,7 +68,9 @@ func (j journal) inProgress() bool {
 }
 
 func (j journal) errInProgress() error {
-	return fleet.NewError(fleet.ErrConflict, "plan", "patch plan %s is still in progress on this node (%s): resume it with 'edgesupervisor patch' first", j.Plan.Name, j.State)
+	return fleet.NewError(fleet.ErrConflict, "plan",
+		"patch plan %s is still in progress on this node (%s): resume it with 'edgesupervisor patch' first",
+		j.Plan.Name, j.State)
 }
 
 // advance returns j in state next or, if err is not nil, in the next state of the failure path.
@@ -84,7 +86,8 @@ func (j journal) advance(next fleet.PatchState, err error) journal {
 		next = fleet.PatchFailed
 	}
 	if j.State = next; next == fleet.PatchDone {
-		done := append(slices.DeleteFunc(slices.Clone(j.Done), func(name string) bool { return name == j.Plan.Name }), j.Plan.Name)
+		done := append(slices.DeleteFunc(slices.Clone(j.Done), func(name string) bool { return name == j.Plan.Name }),
+			j.Plan.Name)
 		j.Done = done[max(0, len(done)-fleet.MaxPlans):]
 	}
 	return j
@@ -154,7 +157,8 @@ func readJournal(dir string) (j journal, err error) {
 		err = json.Unmarshal(b, &j)
 	}
 	if err != nil {
-		return j, fleet.NewError(fleet.ErrCorrupt, "journal", "cannot read %s: %v; check that the node is serving, then delete the file", path, err)
+		return j, fleet.NewError(fleet.ErrCorrupt, "journal",
+			"cannot read %s: %v; check that the node is serving, then delete the file", path, err)
 	}
 	return j, nil
 }
@@ -171,11 +175,13 @@ func (patcher *Patcher) runSteps(ctx context.Context, j journal) error {
 				return err // nothing has changed yet
 			}
 			patcher.Log.ErrorContext(ctx, "failed to write patch journal", "err", err)
-			if slices.Contains([]fleet.PatchState{fleet.PatchDraining, fleet.PatchInstalling, fleet.PatchRebooting}, j.State) {
+			if slices.Contains([]fleet.PatchState{fleet.PatchDraining, fleet.PatchInstalling, fleet.PatchRebooting},
+				j.State) {
 				j = j.advance("", err) // an unrecorded step could be repeated forever
 			}
 		}
-		patcher.Log.InfoContext(ctx, "patch plan state changed", "plan", j.Plan.Name, "state", string(j.State), "reason", j.Reason)
+		patcher.Log.InfoContext(ctx, "patch plan state changed", "plan", j.Plan.Name, "state", string(j.State),
+			"reason", j.Reason)
 		if j.State == fleet.PatchFailed {
 			return fleet.NewError(fleet.ErrUnavailable, "plan", "patch plan %s failed: %s", j.Plan.Name, j.Reason)
 		}

@@ -133,7 +133,8 @@ const installed = "liba 1.0\nlibb 1.0\n"
 
 func TestApply_ResumesAfterKill(t *testing.T) {
 	for _, moment := range []string{
-		"never", "before fetching", "before stop", "after stop", "before installing", "patcher", "dpkg", "before reboot", "before start", "after start",
+		"never", "before fetching", "before stop", "after stop", "before installing", "patcher", "dpkg",
+		"before reboot", "before start", "after start",
 	} {
 		t.Run(moment, func(t *testing.T) {
 			e := newEdge(t)
@@ -173,8 +174,12 @@ func TestApply_FailureRestartsNode(t *testing.T) {
 		log             string
 		stopped, serves bool
 	}{
-		"unknown version":       {plan(false, "liba=9"), "Version '9' for 'liba' was not found", "", false, true},
-		"wrong OS":              {fleet.PatchPlan{Name: "july", OS: "debian 11", Packages: []fleet.PackageVersion{{Name: "liba", Version: "1.1"}}}, "this node runs debian 12", "", false, true},
+		"unknown version": {plan(false, "liba=9"), "Version '9' for 'liba' was not found", "", false, true},
+		"wrong OS": {
+			fleet.PatchPlan{
+				Name: "july", OS: "debian 11", Packages: []fleet.PackageVersion{{Name: "liba", Version: "1.1"}},
+			}, "this node runs debian 12", "", false, true,
+		},
 		"unlisted dependency":   {plan(false, "needy=1.0"), "would also change liba (1.1)", "", false, true},
 		"install fails":         {plan(true, "broken=1.0"), "broken", "", true, true},
 		"node does not restart": {plan(false, "deadly=1.0"), "the node is not serving", "deadly 1.0\n", true, false},
@@ -184,10 +189,12 @@ func TestApply_FailureRestartsNode(t *testing.T) {
 			e.AddPackage("stable", "liba", "1.1", "", "")
 			e.AddPackage("stable", "needy", "1.0", "liba (>= 1.1)", "")
 			e.AddPackage("stable", "broken", "1.0", "", "exit 1")
-			e.AddPackage("stable", "deadly", "1.0", "", `echo 'touch "$(dirname "$0")/stopped"; [ $1 = stop ]' > "$DPKG_ROOT/../node.sh"`)
+			e.AddPackage("stable", "deadly", "1.0", "",
+				`echo 'touch "$(dirname "$0")/stopped"; [ $1 = stop ]' > "$DPKG_ROOT/../node.sh"`)
 			e.Write("../node.sh", "touch \"$(dirname \"$0\")/stopped\"\n"+nodeScript)
 			output, err := e.apply(test.plan)
-			if r := e.report(); err == nil || r.State != fleet.PatchFailed || !strings.Contains(r.Reason, test.wantReason) || !strings.Contains(output, test.wantReason) {
+			if r := e.report(); err == nil || r.State != fleet.PatchFailed ||
+				!strings.Contains(r.Reason, test.wantReason) || !strings.Contains(output, test.wantReason) {
 				t.Errorf("%v: %+v: %s", err, r, output)
 			}
 			_, statErr := os.Stat(filepath.Join(e.Work, "stopped"))
@@ -204,7 +211,9 @@ func TestApply_FailureRestartsNode(t *testing.T) {
 func TestApply_RetriesStart(t *testing.T) {
 	e := newEdge(t)
 	e.AddPackage("stable-security", "liba", "1.1", "", "")
-	e.Write("../node.sh", "if [ $1 = start ] && [ ! -e \"$(dirname \"$0\")/tried\" ]; then touch \"$(dirname \"$0\")/tried\"; exit 1; fi\n"+nodeScript)
+	e.Write("../node.sh",
+		"if [ $1 = start ] && [ ! -e \"$(dirname \"$0\")/tried\" ]; then touch \"$(dirname \"$0\")/tried\"; exit 1; fi\n"+
+			nodeScript)
 	if output, err := e.apply(plan(false, "liba=1.1")); err != nil || !e.serves() || e.report().State != fleet.PatchDone {
 		t.Errorf("%v: %+v: %s", err, e.report(), output)
 	}
@@ -213,7 +222,8 @@ func TestApply_RetriesStart(t *testing.T) {
 // If the patcher dies after stopping the node, only a restarted patcher will start it again.
 func TestPatchService_RestartsOnFailure(t *testing.T) {
 	b, err := os.ReadFile("../../deploy/systemd/edgefleet-patch.service")
-	if err != nil || !strings.Contains(string(b), "\nRestart=on-failure\n") || !strings.Contains(string(b), "\nStartLimitIntervalSec=0\n") {
+	if err != nil || !strings.Contains(string(b), "\nRestart=on-failure\n") ||
+		!strings.Contains(string(b), "\nStartLimitIntervalSec=0\n") {
 		t.Errorf("%v\n%s", err, b)
 	}
 }

@@ -48,7 +48,8 @@ func ReadRequest(path string) (r Request, err error) {
 		return r, errInvalid
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxRequest))
-	if err != nil || fleet.DecodeStrict(b, &r) != nil || fleet.ValidateID("plan", r.Plan) != nil || r.Digest.Validate() != nil {
+	if err != nil || fleet.DecodeStrict(b, &r) != nil || fleet.ValidateID("plan", r.Plan) != nil ||
+		r.Digest.Validate() != nil {
 		return Request{}, errInvalid
 	}
 	return r, nil
@@ -56,7 +57,9 @@ func ReadRequest(path string) (r Request, err error) {
 
 // ApplyRequest applies the plan that r names, unless r has expired or was already processed. fetchSigned returns the
 // verified plan, and its error is recorded as the request's failure. If ctx is canceled, Resume continues the plan.
-func (patcher *Patcher) ApplyRequest(ctx context.Context, r Request, fetchSigned func(context.Context) (fleet.PatchPlan, error)) error {
+func (patcher *Patcher) ApplyRequest(
+	ctx context.Context, r Request, fetchSigned func(context.Context) (fleet.PatchPlan, error),
+) error {
 	return patcher.withLock(ctx, func(j journal) error {
 		if r.AssignmentVersion.Compare(j.AssignmentVersion) <= 0 || !time.Now().Before(r.Expires) {
 			return nil
@@ -64,7 +67,10 @@ func (patcher *Patcher) ApplyRequest(ctx context.Context, r Request, fetchSigned
 		if j.inProgress() {
 			return j.errInProgress()
 		}
-		j = journal{Plan: fleet.PatchPlan{Name: r.Plan}, State: fleet.PatchFetching, AssignmentVersion: r.AssignmentVersion, Done: j.Done}
+		j = journal{
+			Plan: fleet.PatchPlan{Name: r.Plan}, State: fleet.PatchFetching, AssignmentVersion: r.AssignmentVersion,
+			Done: j.Done,
+		}
 		p, err := fetchSigned(ctx)
 		if ctx.Err() != nil {
 			return ctx.Err()

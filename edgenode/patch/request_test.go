@@ -35,7 +35,10 @@ func TestApplyRequest_OnceAndOnlyIfSigned(t *testing.T) {
 		{"older assignment", 6, time.Hour, denied, fleet.PatchDone, 7, after},
 		{"already applied", 8, time.Hour, nil, fleet.PatchDone, 8, after},
 	} {
-		r := patch.Request{Plan: "july", Digest: fleet.DigestOf(nil), AssignmentVersion: fleet.Version{Incarnation: 1, Generation: test.generation}, Expires: time.Now().Add(test.ttl)}
+		r := patch.Request{
+			Plan: "july", Digest: fleet.DigestOf(nil),
+			AssignmentVersion: fleet.Version{Incarnation: 1, Generation: test.generation}, Expires: time.Now().Add(test.ttl),
+		}
 		path := filepath.Join(e.Work, "request.json")
 		if err := r.Write(path); err != nil {
 			t.Fatal(err)
@@ -44,9 +47,12 @@ func TestApplyRequest_OnceAndOnlyIfSigned(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = newPatcher(e.Work).ApplyRequest(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.verifyErr })
+		err = newPatcher(e.Work).ApplyRequest(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) {
+			return plan(false, "liba=1.1"), test.verifyErr
+		})
 		got := e.report()
-		if got.State != test.state || got.Assignment.Generation != test.wantGeneration || e.Read("log") != test.log || !e.serves() {
+		if got.State != test.state || got.Assignment.Generation != test.wantGeneration || e.Read("log") != test.log ||
+			!e.serves() {
 			t.Errorf("%s: %v: %+v; installed, in order:\n%s", test.name, err, got, e.Read("log"))
 		}
 		if failed := got.State == fleet.PatchFailed; failed != strings.Contains(got.Reason, "plan is not signed") {
@@ -71,7 +77,8 @@ func TestReadRequest_DoesNotLeakFiles(t *testing.T) {
 		if err := create(); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := patch.ReadRequest(path); err == nil || strings.Contains(err.Error(), "sesame") || r != (patch.Request{}) {
+		if r, err := patch.ReadRequest(path); err == nil || strings.Contains(err.Error(), "sesame") ||
+			r != (patch.Request{}) {
 			t.Errorf("%s: %+v, %v", name, r, err)
 		}
 		if err := os.Remove(path); err != nil {

@@ -57,13 +57,19 @@ type pendingUpdates struct {
 
 // Read returns the current status. It is cheap, because the pending updates come from the last Count.
 func (s System) Read() fleet.NodeSystem {
-	out := fleet.NodeSystem{OS: s.osRelease(), Kernel: kernel(), PackagesAt: s.modTime("var/lib/dpkg/status"), PackageListsUpdatedAt: s.listsUpdatedAt(), RebootSince: s.rebootSince()}
+	out := fleet.NodeSystem{
+		OS: s.osRelease(), Kernel: kernel(), PackagesAt: s.modTime("var/lib/dpkg/status"),
+		PackageListsUpdatedAt: s.listsUpdatedAt(), RebootSince: s.rebootSince(),
+	}
 	if w := s.loadCache(); !w.PackagesAt.IsZero() {
 		out.Counted, out.Security, out.Other = true, oldest(w.Security), oldest(w.Others)
 	}
 	if j, err := readJournal(s.PlansDir); err == nil && j.State != "" {
 		out.Plans = j.Done
-		out.Patch = fleet.PatchReport{Plan: j.Plan.Name, State: j.State, Since: j.Since, Assignment: j.AssignmentVersion, Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReasonBytes)], "")}
+		out.Patch = fleet.PatchReport{
+			Plan: j.Plan.Name, State: j.State, Since: j.Since, Assignment: j.AssignmentVersion,
+			Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReasonBytes)], ""),
+		}
 	}
 	return out
 }
@@ -81,7 +87,10 @@ func oldest(seen map[string]time.Time) fleet.PendingUpdates {
 // Count queries the package manager for pending updates and caches them for Read. It does so only if the packages or
 // lists have changed, and at most once an hour.
 func (s System) Count(ctx context.Context, now time.Time) error {
-	next := pendingUpdates{At: now, PackagesAt: s.modTime("var/lib/dpkg/status"), ListsAt: s.listsUpdatedAt(), Security: map[string]time.Time{}, Others: map[string]time.Time{}}
+	next := pendingUpdates{
+		At: now, PackagesAt: s.modTime("var/lib/dpkg/status"), ListsAt: s.listsUpdatedAt(),
+		Security: map[string]time.Time{}, Others: map[string]time.Time{},
+	}
 	before := s.loadCache()
 	same := before.PackagesAt.Equal(next.PackagesAt) && before.ListsAt.Equal(next.ListsAt)
 	if age := now.Sub(before.At); next.PackagesAt.IsZero() || same || age >= 0 && age < countInterval {
@@ -90,7 +99,8 @@ func (s System) Count(ctx context.Context, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	// A simulation takes no lock and installs nothing.
-	cmd := exec.CommandContext(ctx, "nice", "apt-get", "--simulate", "-o", "Debug::NoLocking=true", "--with-new-pkgs", "upgrade")
+	cmd := exec.CommandContext(ctx, "nice", "apt-get", "--simulate", "-o", "Debug::NoLocking=true",
+		"--with-new-pkgs", "upgrade")
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	out, err := cmd.Output()
 	if err != nil {
@@ -143,7 +153,9 @@ func parseChanges(text string) (out []change) {
 			continue
 		}
 		// Debian and Ubuntu both use this suffix for security archives: stable-security, jammy-security.
-		out = append(out, change{name: m[2], from: m[3], to: m[4], security: strings.Contains(m[5], "-security"), removes: m[1] == "Remv"})
+		out = append(out, change{
+			name: m[2], from: m[3], to: m[4], security: strings.Contains(m[5], "-security"), removes: m[1] == "Remv",
+		})
 	}
 	return out
 }
@@ -235,7 +247,8 @@ func (s System) rebootSince() time.Time {
 			continue
 		}
 		// Use ctime, because mtime is when the package was built.
-		if t := time.Unix(stat.Ctim.Unix()).UTC().Truncate(time.Second); t.After(started) && (since.IsZero() || t.Before(since)) {
+		if t := time.Unix(stat.Ctim.Unix()).UTC().Truncate(time.Second); t.After(started) && (since.IsZero() ||
+			t.Before(since)) {
 			since = t
 		}
 	}

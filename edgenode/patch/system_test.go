@@ -23,7 +23,8 @@ func TestSystem_CountsPendingUpdates(t *testing.T) {
 		}
 		return s.Read()
 	}
-	if got := s.Read(); got.Counted || got.OS != "debian 12" || got.Kernel == "" || got.PackagesAt.IsZero() || got.PackageListsUpdatedAt.IsZero() || got.Validate() != nil {
+	if got := s.Read(); got.Counted || got.OS != "debian 12" || got.Kernel == "" || got.PackagesAt.IsZero() ||
+		got.PackageListsUpdatedAt.IsZero() || got.Validate() != nil {
 		t.Errorf("before Count: %+v", got)
 	}
 	if got := counts(monday); !got.Counted || got.Security.Count+got.Other.Count > 0 {

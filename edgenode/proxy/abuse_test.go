@@ -54,7 +54,12 @@ func newAttacker(t *testing.T, e *edge) *attacker {
 func (a *attacker) request(fields ...hpack.HeaderField) []byte {
 	a.t.Helper()
 	a.block.Reset()
-	for _, f := range append([]hpack.HeaderField{{Name: ":method", Value: "GET"}, {Name: ":scheme", Value: "https"}, {Name: ":authority", Value: hostName}, {Name: ":path", Value: "/"}}, fields...) {
+	for _, f := range append([]hpack.HeaderField{
+		{Name: ":method", Value: "GET"},
+		{Name: ":scheme", Value: "https"},
+		{Name: ":authority", Value: hostName},
+		{Name: ":path", Value: "/"},
+	}, fields...) {
 		if err := a.hpack.WriteField(f); err != nil {
 			a.t.Fatal(err)
 		}
@@ -107,7 +112,9 @@ func TestHTTP2_RapidReset(t *testing.T) {
 	sent := 0
 	for ; sent < streams; sent++ {
 		id := uint32(2*sent + 1)
-		if a.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: a.request(), EndHeaders: true, EndStream: true}) != nil ||
+		if a.framer.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: id, BlockFragment: a.request(), EndHeaders: true, EndStream: true,
+		}) != nil ||
 			a.framer.WriteRSTStream(id, http2.ErrCodeCancel) != nil {
 			break // the server closed the connection
 		}
@@ -138,7 +145,9 @@ func TestHTTP2_ContinuationFlood(t *testing.T) {
 	// Send unindexed fields and never end the header block.
 	a.block.Reset()
 	for a.block.Len() < 15<<10 {
-		if err := a.hpack.WriteField(hpack.HeaderField{Name: "x-flood", Value: "0123456789abcdef0123456789abcdef", Sensitive: true}); err != nil {
+		if err := a.hpack.WriteField(hpack.HeaderField{
+			Name: "x-flood", Value: "0123456789abcdef0123456789abcdef", Sensitive: true,
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -232,7 +241,9 @@ func (d *slowConn) Read(p []byte) (int, error) {
 // connection.
 func readSlowly(t *testing.T, e *edge) error {
 	small := func(_, _ string, c syscall.RawConn) (err error) {
-		control := c.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 1) })
+		control := c.Control(func(fd uintptr) {
+			err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 1)
+		})
 		return errors.Join(control, err)
 	}
 	tcp, err := (&net.Dialer{Control: small}).DialContext(t.Context(), "tcp", e.https.Addr().String())
@@ -287,7 +298,9 @@ func TestSlowRead_HTTP2Window(t *testing.T) {
 	if err := a.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: a.request(), EndStream: true, EndHeaders: true}); err != nil {
+	if err := a.framer.WriteHeaders(http2.HeadersFrameParam{
+		StreamID: 1, BlockFragment: a.request(), EndStream: true, EndHeaders: true,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for total := 0; ; {

@@ -33,7 +33,8 @@ func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Inpu
 	if !previous.Sensitivity.InspectResponses {
 		in.Response = nil
 	}
-	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Uncounted = previous.Mode, previous.Rules, previous.RulesMissing, previous.FailPolicy, previous.Sensitivity, true
+	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Uncounted = previous.Mode, previous.Rules,
+		previous.RulesMissing, previous.FailPolicy, previous.Sensitivity, true
 	if req := in.Request.Input(); req.Instance != previous.Instance {
 		req.Instance = previous.Instance
 		in.Request = request.Parse(req, request.Limits{})
@@ -48,7 +49,9 @@ func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Inpu
 func addLockouts(all []fleet.TenantCounters, canaries map[fleet.HostName]*state.Canary) {
 	for _, name := range slices.Sorted(maps.Keys(canaries)) {
 		t := canaries[name]
-		i, known := slices.BinarySearchFunc(all, t.Before.Tenant, func(c fleet.TenantCounters, id fleet.TenantID) int { return cmp.Compare(c.Tenant, id) })
+		i, known := slices.BinarySearchFunc(all, t.Before.Tenant, func(c fleet.TenantCounters, id fleet.TenantID) int {
+			return cmp.Compare(c.Tenant, id)
+		})
 		if n := t.LockedOut(); known && n > all[i].LockedOutClients {
 			all[i].LockedOutHost, all[i].LockedOutClients = name, n
 		}

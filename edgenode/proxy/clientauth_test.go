@@ -41,11 +41,16 @@ func (e *edge) clientWithCert(h2 bool, cert *tls.Certificate) *http.Client {
 
 func TestStrictTransportSecurity(t *testing.T) {
 	const policyHeader = "max-age=31536000; includeSubDomains; preload"
-	origin := originServer(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Strict-Transport-Security", "max-age=1") })
+	origin := originServer(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Strict-Transport-Security", "max-age=1")
+	})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
+			return waf.Decision{Block: in.Host == "refused.example.com"}
+		})
 	}, origin)
-	strict := newHost(t, hostName, "a", origin, fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
+	strict := newHost(t, hostName, "a", origin,
+		fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
 	strict.Mode = fleet.ModeBlock
 	blockedHost := *strict
 	blockedHost.Name = "refused.example.com"
@@ -56,15 +61,18 @@ func TestStrictTransportSecurity(t *testing.T) {
 		{"set on a rejection", "https://refused.example.com", policyHeader},
 		{"origin's header without a policy", "https://" + otherName, "max-age=1"},
 	} {
-		if got := do(t, c, http.MethodGet, tc.url, nil).Header["Strict-Transport-Security"]; len(got) != 1 || got[0] != tc.want {
+		if got := do(t, c, http.MethodGet, tc.url, nil).Header["Strict-Transport-Security"]; len(got) != 1 ||
+			got[0] != tc.want {
 			t.Errorf("%s: unexpected header %q", tc.name, got)
 		}
 	}
 	// RFC 6797 section 7.2: never without TLS.
-	if a := do(t, e.client(false), http.MethodGet, "http://"+hostName+"/x?y", nil); a.StatusCode != 308 || a.Header.Get("Strict-Transport-Security") != "" {
+	if a := do(t, e.client(false), http.MethodGet, "http://"+hostName+"/x?y", nil); a.StatusCode != 308 ||
+		a.Header.Get("Strict-Transport-Security") != "" {
 		t.Errorf("without TLS: got %d %v, want 308 without HSTS", a.StatusCode, a.Header)
 	}
-	if a := do(t, c, http.MethodGet, "https://"+otherName, nil, "Host", "nobody.example.com"); a.Header.Get("Strict-Transport-Security") != "" {
+	if a := do(t, c, http.MethodGet, "https://"+otherName, nil, "Host",
+		"nobody.example.com"); a.Header.Get("Strict-Transport-Security") != "" {
 		t.Errorf("unknown host: got %v, want no HSTS", a.Header)
 	}
 }
@@ -132,7 +140,9 @@ func TestClientAuth_ForwardsVerifiedCertificate(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			req.Header = http.Header{"Client-Cert": {":forged:"}, "Client-Cert-Chain": {":forged:"}, "Client_cert": {":forged:"}}
+			req.Header = http.Header{
+				"Client-Cert": {":forged:"}, "Client-Cert-Chain": {":forged:"}, "Client_cert": {":forged:"},
+			}
 			res, err := e.clientWithCert(h2, tc.cert).Do(req)
 			if err != nil {
 				if tc.want != "" {
@@ -255,7 +265,8 @@ func TestHTTP01Challenge_OverTLS(t *testing.T) {
 		if a := do(t, c, http.MethodGet, base+"tok-1_A", nil); a.StatusCode != 200 || a.body != "tok-1_A.thumb" {
 			t.Errorf("known token: got %d %q", a.StatusCode, a.body)
 		}
-		if s := do(t, c, http.MethodGet, base+"other", nil, "Cookie", "a=${jndi:x}").echoed(t); s.URI != "/.well-known/acme-challenge/other" || s.Header.Get("Cookie") != "" {
+		if s := do(t, c, http.MethodGet, base+"other", nil, "Cookie",
+			"a=${jndi:x}").echoed(t); s.URI != "/.well-known/acme-challenge/other" || s.Header.Get("Cookie") != "" {
 			t.Errorf("unknown token: origin received %+v", s)
 		}
 	})
@@ -270,7 +281,9 @@ func TestWildcardHosts(t *testing.T) {
 		})
 	})
 	wild := func(name fleet.HostName, origin fleet.Endpoint) *state.Host {
-		return &state.Host{Name: name, Tenant: "a", Mode: fleet.ModeBlock, Origins: []fleet.Endpoint{origin}, AllowedOrigins: loopback}
+		return &state.Host{
+			Name: name, Tenant: "a", Mode: fleet.ModeBlock, Origins: []fleet.Endpoint{origin}, AllowedOrigins: loopback,
+		}
 	}
 	// The origin is an IP address, so it must present the protected wildcard name.
 	secure := tlsOrigin(t, func(w http.ResponseWriter, r *http.Request) {
@@ -278,13 +291,16 @@ func TestWildcardHosts(t *testing.T) {
 	}, "*.shop.example")
 	e.serve(wild("*.shop.example", secure), wild("api.shop.example", originServer(t, respondWith("exact"))))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
-		for name, want := range map[string]string{"one.shop.example": "secure one.shop.example", "api.shop.example": "exact"} {
+		for name, want := range map[string]string{
+			"one.shop.example": "secure one.shop.example", "api.shop.example": "exact",
+		} {
 			if a := do(t, c, http.MethodGet, "https://"+name+"/", nil); a.body != want || inspected != fleet.HostName(name) {
 				t.Errorf("%s: got %d %q, inspected as %s", name, a.StatusCode, a.body, inspected)
 			}
 		}
 		// The names belong to one host, so they may share a connection.
-		if a := do(t, c, http.MethodGet, "https://one.shop.example/", nil, "Host", "two.shop.example"); a.body != "secure two.shop.example" {
+		if a := do(t, c, http.MethodGet, "https://one.shop.example/", nil, "Host",
+			"two.shop.example"); a.body != "secure two.shop.example" {
 			t.Errorf("second name of the same host: got %d %q", a.StatusCode, a.body)
 		}
 	})
@@ -293,7 +309,8 @@ func TestWildcardHosts(t *testing.T) {
 			t.Errorf("%s was served", name)
 		}
 	}
-	if a := do(t, e.client(false), http.MethodGet, "http://one.shop.example/x", nil); a.StatusCode != 308 || a.Header.Get("Location") != "https://one.shop.example/x" {
+	if a := do(t, e.client(false), http.MethodGet, "http://one.shop.example/x", nil); a.StatusCode != 308 ||
+		a.Header.Get("Location") != "https://one.shop.example/x" {
 		t.Errorf("plain: %d %s", a.StatusCode, a.Header.Get("Location"))
 	}
 }
@@ -312,7 +329,8 @@ func TestLoop_AcrossFleet(t *testing.T) {
 		t.Errorf("through another node of the fleet: %d %q, want 508", a.StatusCode, a.body)
 	}
 	two, _ := node("n9", "c1", far)
-	if a := do(t, two.client(true), http.MethodGet, "https://"+hostName+"/", nil, "CDN-Loop", `other; a=", b"`); a.body != "3" {
+	if a := do(t, two.client(true), http.MethodGet, "https://"+hostName+"/", nil, "CDN-Loop",
+		`other; a=", b"`); a.body != "3" {
 		t.Errorf("through a node of another fleet: %d %q, want three CDN-Loop entries", a.StatusCode, a.body)
 	}
 }

@@ -109,7 +109,9 @@ func (w *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.recordStatus(http.StatusSwitchingProtocols)
 	// httputil reads from the connection only, so bytes that arrived together with the request would be lost.
 	buffered := io.LimitReader(rw, int64(rw.Reader.Buffered()))
-	return w.sockets.add(&socket{Conn: conn, reader: io.MultiReader(buffered, conn), progress: w.progress, webSocket: w.webSocket}), rw, nil
+	return w.sockets.add(&socket{
+		Conn: conn, reader: io.MultiReader(buffered, conn), progress: w.progress, webSocket: w.webSocket,
+	}), rw, nil
 }
 
 func (w *recorder) recordStatus(status int) {

@@ -360,10 +360,11 @@ func (p *play) overHTTP2(ctx context.Context, t *http.Transport, addr string) er
 	defer writer.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
-		p.seen.Interim = append(p.seen.Interim, interim{status, http.Header(h)})
-		return nil
-	}})
+	ctx = httptrace.WithClientTrace(ctx,
+		&httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
+			p.seen.Interim = append(p.seen.Interim, interim{status, http.Header(h)})
+			return nil
+		}})
 	u, err := url.ParseRequestURI(p.target)
 	if err != nil {
 		return err
@@ -396,5 +397,7 @@ func (p *play) overHTTP2(ctx context.Context, t *http.Transport, addr string) er
 func newHTTP2Transport() *http.Transport {
 	protocols := &http.Protocols{}
 	protocols.SetHTTP2(true)
-	return &http.Transport{TLSClientConfig: clientTLS(), Protocols: protocols, DisableCompression: true, ExpectContinueTimeout: time.Minute}
+	return &http.Transport{
+		TLSClientConfig: clientTLS(), Protocols: protocols, DisableCompression: true, ExpectContinueTimeout: time.Minute,
+	}
 }

@@ -44,7 +44,8 @@ var intendedDifferences = []struct {
 		trailers := strings.Contains(c.want.Request.Header.Get("Te"), "trailers")
 		for _, h := range append(c.want.responseHeaders(), c.want.Request.Header) {
 			named := strings.Split(h.Get("Connection"), ", ")
-			for _, name := range append(named, "Connection", "Keep-Alive", "Te", "Proxy-Authorization", "Proxy-Authenticate") {
+			for _, name := range append(named, "Connection", "Keep-Alive", "Te", "Proxy-Authorization",
+				"Proxy-Authenticate") {
 				h.Del(name)
 			}
 		}
@@ -62,9 +63,11 @@ var intendedDifferences = []struct {
 		}
 		h.Del("X-Forwarded-Port")
 		h.Del("X-Real-Ip")
-		maps.Copy(h, fields("X-Forwarded-For: 127.0.0.1", "X-Forwarded-Host: "+c.host, "X-Forwarded-Proto: https", `Forwarded: for=127.0.0.1;host="`+c.host+`";proto=https`))
+		maps.Copy(h, fields("X-Forwarded-For: 127.0.0.1", "X-Forwarded-Host: "+c.host, "X-Forwarded-Proto: https",
+			`Forwarded: for=127.0.0.1;host="`+c.host+`";proto=https`))
 		h.Add("Via", version+" edgefleet-n1")
-		h.Add("Cdn-Loop", regexp.MustCompile(`edgefleet-[0-9a-f]{16}$`).FindString(strings.Join(c.got.Request.Header["Cdn-Loop"], ",")))
+		h.Add("Cdn-Loop",
+			regexp.MustCompile(`edgefleet-[0-9a-f]{16}$`).FindString(strings.Join(c.got.Request.Header["Cdn-Loop"], ",")))
 	}},
 	{"Request ID", func(c comparison) {
 		id := c.got.Response.Header.Get("X-Request-Id")
@@ -85,7 +88,8 @@ var intendedDifferences = []struct {
 		if c.request.body == "" || c.request.trailer != nil {
 			adopt(c.want.Request.Header, c.got.Request.Header, "Content-Length", "0", strconv.Itoa(len(c.request.body)))
 		}
-		if c.method != http.MethodHead && c.want.Status != http.StatusNotModified && (c.want.Response.Body == "" || c.response.trailer != nil) {
+		if c.method != http.MethodHead && c.want.Status != http.StatusNotModified && (c.want.Response.Body == "" ||
+			c.response.trailer != nil) {
 			adopt(c.want.Response.Header, c.got.Response.Header, "Content-Length", "0", strconv.Itoa(len(c.response.body)))
 		}
 	}},
@@ -207,7 +211,8 @@ func newTestbed(t *testing.T) *testbed {
 		}
 		t.Cleanup(s.Close)
 		for _, mode := range transparentModes {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode }, endpoint(t, scheme, s.Listener.Addr()))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode },
+				endpoint(t, scheme, s.Listener.Addr()))
 			b.edges[edgeKey{mode, http2}] = e.https.Addr().String()
 		}
 	}
@@ -278,7 +283,8 @@ func TestProxy_MatchesDirectConnection(t *testing.T) {
 	for _, s := range scenarios() {
 		s.method, s.target, s.host = cmp.Or(s.method, http.MethodGet), cmp.Or(s.target, "/"), cmp.Or(s.host, hostName)
 		for _, h := range []hops{{false, false}, {false, true}, {true, false}, {true, true}} {
-			if s.http1Client && h.clientHTTP2 || (s.raw != "" || s.http1Origin) && h.originHTTP2 || s.http2Origin && !h.originHTTP2 {
+			if s.http1Client && h.clientHTTP2 || (s.raw != "" || s.http1Origin) && h.originHTTP2 ||
+				s.http2Origin && !h.originHTTP2 {
 				continue
 			}
 			for _, pace := range []string{"fast", "slow"} {
@@ -286,10 +292,11 @@ func TestProxy_MatchesDirectConnection(t *testing.T) {
 					continue
 				}
 				skipped++
-				t.Run(fmt.Sprintf("%s/%s to %s/%s", s.name, protocol[h.clientHTTP2], protocol[h.originHTTP2], pace), func(t *testing.T) {
-					skipped--
-					b.compare(t, s, h, pace == "slow", used)
-				})
+				t.Run(fmt.Sprintf("%s/%s to %s/%s", s.name, protocol[h.clientHTTP2], protocol[h.originHTTP2], pace),
+					func(t *testing.T) {
+						skipped--
+						b.compare(t, s, h, pace == "slow", used)
+					})
 			}
 		}
 	}

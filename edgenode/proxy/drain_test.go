@@ -143,7 +143,8 @@ func TestDrain_HandoverDropsNoRequests(t *testing.T) {
 					return
 				default:
 				}
-				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/", strings.NewReader("x"))
+				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/",
+					strings.NewReader("x"))
 				if err != nil {
 					t.Error(err)
 					return

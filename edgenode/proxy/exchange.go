@@ -84,7 +84,9 @@ func (p *Proxy) handler(serve func(*exchange)) http.Handler {
 }
 
 func (p *Proxy) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
-	x := &exchange{proxy: p, id: newRequestID(), start: time.Now(), snapshot: p.snapshot(), r: r, scheme: "http", grpc: isGRPC(r)}
+	x := &exchange{
+		proxy: p, id: newRequestID(), start: time.Now(), snapshot: p.snapshot(), r: r, scheme: "http", grpc: isGRPC(r),
+	}
 	if r.TLS != nil {
 		x.scheme = "https"
 	}
@@ -92,7 +94,9 @@ func (p *Proxy) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
 		x.client = p.clientAddr(a, r.Header)
 	}
 	control := http.NewResponseController(w)
-	x.w = &recorder{ResponseWriter: w, control: control, progress: p.limits.ProgressTimeout, sockets: &p.sockets, begin: x.begin}
+	x.w = &recorder{
+		ResponseWriter: w, control: control, progress: p.limits.ProgressTimeout, sockets: &p.sockets, begin: x.begin,
+	}
 	x.w.clearDeadline() // the server's own write timeout must not end a stream
 	return x
 }
@@ -184,7 +188,8 @@ func (x *exchange) logPanic(v any) {
 	if x.host != nil {
 		x.countPanic()
 	}
-	x.proxy.log.ErrorContext(x.r.Context(), "panic in request", "request_id", x.id, "type", fmt.Sprintf("%T", v), "stack", string(debug.Stack()))
+	x.proxy.log.ErrorContext(x.r.Context(), "panic in request", "request_id", x.id, "type", fmt.Sprintf("%T", v),
+		"stack", string(debug.Stack()))
 }
 
 // countPanic attributes a panic to the host's tenant.

@@ -236,13 +236,15 @@ func (w relayWriter) writeInformational(status int) {
 	if !w.request.ProtoAtLeast(1, 1) {
 		return // the client would take it for the final response (RFC 9110 section 15.2)
 	}
-	if w.body != nil && expectsContinue(w.request) && (status == http.StatusContinue || w.body.received.Load() == 0 && !w.body.eof.Load()) {
+	if w.body != nil && expectsContinue(w.request) && (status == http.StatusContinue ||
+		w.body.received.Load() == 0 && !w.body.eof.Load()) {
 		// net/http sends 100 Continue when the transport first reads the body. That write is not synchronized with
 		// other informational responses, so they are dropped until it has happened.
 		return
 	}
 	h := w.Header()
-	for _, name := range append(listMembers(h, "Connection"), "Connection", "Keep-Alive", "Proxy-Connection", "Upgrade", "Alt-Svc") {
+	for _, name := range append(listMembers(h, "Connection"), "Connection", "Keep-Alive", "Proxy-Connection",
+		"Upgrade", "Alt-Svc") {
 		h.Del(name)
 	}
 	w.ResponseWriter.WriteHeader(status)

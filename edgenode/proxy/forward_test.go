@@ -47,16 +47,21 @@ func TestForward_RebuildsForwardingHeaders(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil,
-			"X-Forwarded-For", "203.0.113.66", "X-Forwarded-Host", "evil.example", "X-Forwarded-Proto", "ftp", "X-Forwarded-Port", "1",
-			"Forwarded", "for=203.0.113.66", "X-Real-Ip", "203.0.113.66", "X-Request-Id", "mine", "Via", "1.0 squid", "X-Mine", "kept",
-			"X_Forwarded_For", "203.0.113.66", "X_Real-IP", "203.0.113.66", "X_Request_ID", "mine", "X_Mine", "kept", "Host", hostName+":8443")
+			"X-Forwarded-For", "203.0.113.66", "X-Forwarded-Host", "evil.example", "X-Forwarded-Proto", "ftp",
+			"X-Forwarded-Port", "1",
+			"Forwarded", "for=203.0.113.66", "X-Real-Ip", "203.0.113.66", "X-Request-Id", "mine", "Via",
+			"1.0 squid", "X-Mine", "kept",
+			"X_Forwarded_For", "203.0.113.66", "X_Real-IP", "203.0.113.66", "X_Request_ID", "mine", "X_Mine", "kept",
+			"Host", hostName+":8443")
 		s := a.echoed(t)
 		if s.Host != hostName+":8443" {
 			t.Errorf("Host = %q, want it unchanged", s.Host)
 		}
 		want := map[string][]string{
-			"X-Forwarded-For": {"127.0.0.1"}, "X-Forwarded-Host": {hostName + ":8443"}, "X-Forwarded-Proto": {"https"}, "X-Forwarded-Port": nil,
-			"Forwarded": {`for=127.0.0.1;host="` + hostName + `:8443";proto=https`}, "X-Real-Ip": nil, "X-Mine": {"kept"},
+			"X-Forwarded-For": {"127.0.0.1"}, "X-Forwarded-Host": {hostName + ":8443"}, "X-Forwarded-Proto": {"https"},
+			"X-Forwarded-Port": nil,
+			"Forwarded":        {`for=127.0.0.1;host="` + hostName + `:8443";proto=https`}, "X-Real-Ip": nil,
+			"X-Mine":          {"kept"},
 			"X_forwarded_for": nil, "X_real-Ip": nil, "X_request_id": nil, "X_mine": {"kept"},
 		}
 		for name, v := range want {
@@ -65,7 +70,8 @@ func TestForward_RebuildsForwardingHeaders(t *testing.T) {
 			}
 		}
 		if id := s.Header.Get("X-Request-Id"); !requestID.MatchString(id) || a.Header.Get("X-Request-Id") != id {
-			t.Errorf("request ID is %q at the origin and %q at the client, want the same 128-bit ID", id, a.Header.Get("X-Request-Id"))
+			t.Errorf("request ID is %q at the origin and %q at the client, want the same 128-bit ID", id,
+				a.Header.Get("X-Request-Id"))
 		}
 		if via := s.Header["Via"]; len(via) != 2 || via[0] != "1.0 squid" || !strings.HasSuffix(via[1], " edgefleet-n1") {
 			t.Errorf("Via = %q, want the client's entry and the edge's", via)
@@ -96,7 +102,9 @@ func TestForward_RemovesHopByHopHeaders(t *testing.T) {
 		w.WriteHeader(http.StatusTeapot)
 	}))
 	conn := e.dial()
-	_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nConnection: X-Secret, Keep-Alive\r\nX-Secret: 1\r\nKeep-Alive: 5\r\nProxy-Authorization: x\r\nTE: trailers, gzip\r\n\r\n", hostName)
+	_, _ = fmt.Fprintf(conn,
+		"GET / HTTP/1.1\r\nHost: %s\r\nConnection: X-Secret, Keep-Alive\r\nX-Secret: 1\r\nKeep-Alive: 5\r\nProxy-Authorization: x\r\nTE: trailers, gzip\r\n\r\n",
+		hostName)
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -110,7 +118,8 @@ func TestForward_RemovesHopByHopHeaders(t *testing.T) {
 	if te := got.Get("Te"); te != "trailers" {
 		t.Errorf("Te %q, want trailers", te)
 	}
-	if res.StatusCode != http.StatusTeapot || res.Header.Get("Server") != "origin/1" || !requestID.MatchString(res.Header.Get("X-Request-Id")) {
+	if res.StatusCode != http.StatusTeapot || res.Header.Get("Server") != "origin/1" ||
+		!requestID.MatchString(res.Header.Get("X-Request-Id")) {
 		t.Errorf("unexpected response %d %v", res.StatusCode, res.Header)
 	}
 	for _, name := range []string{"X-Private", "Alt-Svc"} {
@@ -240,7 +249,8 @@ func TestForward_PreservesBodies(t *testing.T) {
 func TestForward_RequestTrailers(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/", io.MultiReader(strings.NewReader("body")))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/",
+			io.MultiReader(strings.NewReader("body")))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -280,7 +290,8 @@ func TestForward_FlushesStreamsWithTrailers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bothProtocols(t, origin(), func(t *testing.T, c *http.Client) {
-				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/svc/Method", strings.NewReader("x"))
+				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/svc/Method",
+					strings.NewReader("x"))
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -51,7 +51,9 @@ func (s *scanner) scanMessages(ctx context.Context) error {
 		case err != nil:
 			return s.abort(ctx, err)
 		}
-		if err := s.submit(ctx, segment{body: s.buf[messageHeaderSize:], truncated: length > limit, compressed: s.buf[0] == 1}); err != nil {
+		if err := s.submit(ctx, segment{
+			body: s.buf[messageHeaderSize:], truncated: length > limit, compressed: s.buf[0] == 1,
+		}); err != nil {
 			return err
 		}
 		if length > limit {

@@ -30,7 +30,9 @@ import (
 // PROTOCOL-HTTP2.md.
 
 // grpcEdge starts an edge in front of a gRPC server that runs handle for every method, and connects a client to it.
-func grpcEdge(t *testing.T, mode fleet.Mode, handle func(grpc.ServerStream) error, change func(*proxy.Options, *state.Host)) (*edge, *grpc.ClientConn) {
+func grpcEdge(
+	t *testing.T, mode fleet.Mode, handle func(grpc.ServerStream) error, change func(*proxy.Options, *state.Host),
+) (*edge, *grpc.ClientConn) {
 	t.Helper()
 	l := listen(t)
 	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error { return handle(s) }))
@@ -96,7 +98,9 @@ func TestGRPC_BidirectionalStream(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			e, conn := grpcEdge(t, mode, echoMessages(nil), nil)
 			s := openCall(t.Context(), t, conn)
-			for _, text := range []string{"hello", "", strings.Repeat("a", 200<<10), "after a message over the inspection limit"} {
+			for _, text := range []string{
+				"hello", "", strings.Repeat("a", 200<<10), "after a message over the inspection limit",
+			} {
 				if err := exchangeMessage(s, text); err != nil {
 					t.Fatal(err)
 				}
@@ -108,7 +112,9 @@ func TestGRPC_BidirectionalStream(t *testing.T) {
 			if got := e.events.list(); len(got) != 0 {
 				t.Errorf("got events %+v, want none", got)
 			}
-			eventually(t, "all memory is released", func() bool { return strings.Contains(e.scrape(), "edgefleet_waf_reserved_bytes 0") })
+			eventually(t, "all memory is released", func() bool {
+				return strings.Contains(e.scrape(), "edgefleet_waf_reserved_bytes 0")
+			})
 		})
 	}
 }
@@ -164,9 +170,12 @@ func TestGRPC_IdleCallDoesNotTimeOut(t *testing.T) {
 // grpc-go reports Internal for some calls.
 func TestGRPC_ErrorStatusIsKept(t *testing.T) {
 	t.Parallel()
-	_, conn := grpcEdge(t, fleet.ModeOff, func(grpc.ServerStream) error { return status.Error(codes.NotFound, "no such note") }, nil)
+	_, conn := grpcEdge(t, fleet.ModeOff, func(grpc.ServerStream) error {
+		return status.Error(codes.NotFound, "no such note")
+	}, nil)
 	for i := range 1000 {
-		if err := conn.Invoke(t.Context(), "/shop.Notes/Get", wrapperspb.String("7"), &wrapperspb.StringValue{}); status.Code(err) != codes.NotFound {
+		if err := conn.Invoke(t.Context(), "/shop.Notes/Get", wrapperspb.String("7"),
+			&wrapperspb.StringValue{}); status.Code(err) != codes.NotFound {
 			t.Fatalf("call %d: got %v, want NotFound", i, err)
 		}
 	}
@@ -198,7 +207,8 @@ func TestGRPC_AttackInALaterMessage(t *testing.T) {
 					wantCode, wantReceived, wantStatus = codes.PermissionDenied, 9, fleet.Blocked
 				}
 				if status.Code(err) != wantCode || received.Load() != wantReceived {
-					t.Errorf("got %v with %d messages at the origin, want %s and %d", err, received.Load(), wantCode, wantReceived)
+					t.Errorf("got %v with %d messages at the origin, want %s and %d", err, received.Load(),
+						wantCode, wantReceived)
 				}
 				_ = s.CloseSend()
 				if got := e.events.list(); len(got) != 1 || got[0].Type != "sqli" || got[0].Status != wantStatus {
@@ -266,7 +276,10 @@ func TestGRPC_ContentTypeDoesNotBypassInspection(t *testing.T) {
 
 // Whatever the framing, a body that is not blocked reaches the origin unchanged.
 func FuzzGRPCFraming(f *testing.F) {
-	for _, seed := range []string{"", "\x00", grpcFrame(0, 0, ""), grpcFrame(0, 2, "hi") + grpcFrame(1, 1, "x"), grpcFrame(0, 40, strings.Repeat("a", 40)) + "\x07rest", grpcFrame(0, 1<<30, "a")} {
+	for _, seed := range []string{
+		"", "\x00", grpcFrame(0, 0, ""), grpcFrame(0, 2, "hi") + grpcFrame(1, 1, "x"),
+		grpcFrame(0, 40, strings.Repeat("a", 40)) + "\x07rest", grpcFrame(0, 1<<30, "a"),
+	} {
 		f.Add([]byte(seed))
 	}
 	origin := originServer(f, func(w http.ResponseWriter, r *http.Request) {
@@ -275,11 +288,14 @@ func FuzzGRPCFraming(f *testing.F) {
 	})
 	var clients []*http.Client
 	for _, mode := range []fleet.Mode{fleet.ModeMonitoring, fleet.ModeBlock} {
-		clients = append(clients, newEdge(f, func(o *proxy.Options, h *state.Host) { h.Mode, o.Limits.InspectBytes = mode, 16 }, origin).client(true))
+		clients = append(clients,
+			newEdge(f, func(o *proxy.Options, h *state.Host) { h.Mode, o.Limits.InspectBytes = mode, 16 },
+				origin).client(true))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		for i, c := range clients {
-			a := do(t, c, http.MethodPost, "https://"+hostName+"/", io.MultiReader(bytes.NewReader(body)), "Content-Type", "application/grpc")
+			a := do(t, c, http.MethodPost, "https://"+hostName+"/", io.MultiReader(bytes.NewReader(body)),
+				"Content-Type", "application/grpc")
 			if rejected := i == 1 && a.StatusCode == http.StatusUnsupportedMediaType; !rejected && a.body != string(body) {
 				t.Errorf("edge %d: got status %d and %q, want %q", i, a.StatusCode, a.body, body)
 			}

@@ -188,9 +188,11 @@ func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...
 	}
 	other := &state.Host{Name: otherName, Tenant: "tenant-b", Mode: fleet.ModeOff, Origins: origins, AllowedOrigins: loopback}
 	e.snapshot.Store(&state.Snapshot{
-		Hosts:      map[fleet.HostName]*state.Host{hostName: host, otherName: other},
-		Challenges: map[state.ChallengeKey]string{{Host: hostName, Token: "tok-1_A"}: "tok-1_A.thumb", {Host: "new.example.net", Token: "tok-2"}: "tok-2.thumb"},
-		Versions:   map[fleet.ManifestKind]fleet.Version{fleet.ManifestRuleset: {Incarnation: 1, Generation: 7}},
+		Hosts: map[fleet.HostName]*state.Host{hostName: host, otherName: other},
+		Challenges: map[state.ChallengeKey]string{
+			{Host: hostName, Token: "tok-1_A"}: "tok-1_A.thumb", {Host: "new.example.net", Token: "tok-2"}: "tok-2.thumb",
+		},
+		Versions: map[fleet.ManifestKind]fleet.Version{fleet.ManifestRuleset: {Incarnation: 1, Generation: 7}},
 	})
 	var err error
 	if e.proxy, err = proxy.New(e.options); err != nil {

@@ -114,14 +114,16 @@ func (p *pool) checkHealth(ctx context.Context, m *origin, header http.Header) {
 			recovered := m.unhealthy.CompareAndSwap(true, false)
 			m.recordSuccess()
 			if recovered {
-				p.log.InfoContext(ctx, "origin health check recovered", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address())
+				p.log.InfoContext(ctx, "origin health check recovered", "tenant", p.host.Tenant, "host", p.host.Name,
+					"origin", m.endpoint.Address())
 			}
 		}
 	default:
 		c.successes, c.failures = 0, c.failures+1
 		if c.failures >= h.Unhealthy && m.unhealthy.CompareAndSwap(false, true) {
 			m.recordOutage(m.healthReason(err), time.Now())
-			p.log.WarnContext(ctx, "origin health check failed", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address(), "err", err)
+			p.log.WarnContext(ctx, "origin health check failed", "tenant", p.host.Tenant, "host", p.host.Name, "origin",
+				m.endpoint.Address(), "err", err)
 		}
 	}
 }
@@ -172,7 +174,9 @@ func (p *Proxy) EjectedOrigins() []fleet.EjectedOrigin {
 	for name, pool := range p.origins.pools {
 		for _, m := range pool.members {
 			if down := m.outage.Load(); down != nil {
-				out = append(out, fleet.EjectedOrigin{Host: name, Server: m.endpoint.Address(), Reason: down.reason, Since: down.since.UTC()})
+				out = append(out, fleet.EjectedOrigin{
+					Host: name, Server: m.endpoint.Address(), Reason: down.reason, Since: down.since.UTC(),
+				})
 			}
 		}
 	}

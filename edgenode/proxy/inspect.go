@@ -123,7 +123,8 @@ func (x *exchange) screen(ctx context.Context) error {
 // newInspection returns an inspection that the caller must release.
 func (x *exchange) newInspection() *inspection {
 	n := &inspection{x: x, enforced: x.enforced, done: make(chan struct{})}
-	n.ticket = x.proxy.admission.Open(x.host.Tenant, admission.Client{Network: rules.ClientNetwork(x.client.Addr()), Background: !n.enforced})
+	n.ticket = x.proxy.admission.Open(x.host.Tenant,
+		admission.Client{Network: rules.ClientNetwork(x.client.Addr()), Background: !n.enforced})
 	n.refs.Store(1)
 	if !n.enforced {
 		x.proxy.background.add(n)

@@ -42,7 +42,12 @@ func newKeywordEdge(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edg
 			if d.Block {
 				status = fleet.Blocked
 			}
-			d.Events = []fleet.Event{{Tenant: in.Tenant, Host: in.Host, Type: "sqli", Status: status, Path: "*", ClientIP: in.ClientAddr.Addr().String()}}
+			d.Events = []fleet.Event{
+				{
+					Tenant: in.Tenant, Host: in.Host, Type: "sqli", Status: status, Path: "*",
+					ClientIP: in.ClientAddr.Addr().String(),
+				},
+			}
 			return d
 		})
 	}, originServer(t, origin))
@@ -59,7 +64,8 @@ func TestBlock_ReturnsPageWithoutDetails(t *testing.T) {
 		} {
 			a := do(t, c, http.MethodPost, "https://"+hostName+"/x", strings.NewReader("an attack"), "Accept", accept)
 			id := a.Header.Get("X-Request-Id")
-			if a.StatusCode != 403 || a.Header.Get("Content-Type") != contentType || a.Header.Get("Cache-Control") != "no-store" || !strings.Contains(a.body, id) || !requestID.MatchString(id) {
+			if a.StatusCode != 403 || a.Header.Get("Content-Type") != contentType ||
+				a.Header.Get("Cache-Control") != "no-store" || !strings.Contains(a.body, id) || !requestID.MatchString(id) {
 				t.Errorf("Accept %q: unexpected response %d %v %q", accept, a.StatusCode, a.Header, a.body)
 			}
 			if strings.Contains(a.body, "sqli") || strings.Contains(a.body, "127.0.0.1") {
@@ -95,8 +101,10 @@ func TestEvent_CompletedAndReportedOnce(t *testing.T) {
 			}
 			ev.Time, ev.TraceID = time.Time{}, ""
 			want := fleet.Event{
-				NodeID: "n1", Region: "eu", Software: buildinfo.Version, Tenant: "tenant-a", Host: hostName, Ruleset: fleet.Version{Incarnation: 1, Generation: 7},
-				RequestID: a.Header.Get("X-Request-Id"), Type: "sqli", Status: fleet.Monitored, Path: "*", ClientIP: "127.0.0.1", ResponseStatus: 418,
+				NodeID: "n1", Region: "eu", Software: buildinfo.Version, Tenant: "tenant-a", Host: hostName,
+				Ruleset:   fleet.Version{Incarnation: 1, Generation: 7},
+				RequestID: a.Header.Get("X-Request-Id"), Type: "sqli", Status: fleet.Monitored, Path: "*",
+				ClientIP: "127.0.0.1", ResponseStatus: 418,
 			}
 			if mode == fleet.ModeBlock {
 				want.Status, want.ResponseStatus = fleet.Blocked, 403
@@ -131,14 +139,17 @@ func TestEvent_ReportedWhenResponseStarts(t *testing.T) {
 
 func TestInspection_SkippedInModeOff(t *testing.T) {
 	e := newKeywordEdge(t, fleet.ModeOff, hello)
-	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/?q=attack", nil); a.StatusCode != 200 || len(e.events.list()) != 0 {
+	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/?q=attack", nil); a.StatusCode != 200 ||
+		len(e.events.list()) != 0 {
 		t.Errorf("got status %d and %d events, want 200 and none", a.StatusCode, len(e.events.list()))
 	}
 }
 
 func TestInspection_EngineErrorPasses(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = inspectorFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("engine failed")} })
+		o.Inspector = inspectorFunc(func(waf.Input) waf.Decision {
+			return waf.Decision{EngineError: errors.New("engine failed")}
+		})
 	}, originServer(t, hello))
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
 		t.Errorf("status = %d, want 200", a.StatusCode)
@@ -164,13 +175,16 @@ func TestInspection_ReceivesBodyPrefix(t *testing.T) {
 			"0123456789":  {"0123456789", false},
 			"0123456789+": {"0123456789", true},
 		} {
-			a := do(t, c, http.MethodPost, "https://"+hostName+"/a%2fb?c=d", io.MultiReader(strings.NewReader(body)), "X-Forwarded-For", "203.0.113.9")
+			a := do(t, c, http.MethodPost, "https://"+hostName+"/a%2fb?c=d", io.MultiReader(strings.NewReader(body)),
+				"X-Forwarded-For", "203.0.113.9")
 			in := <-seen
 			req := in.Request.Input()
 			if string(req.Body) != want.prefix || req.Truncated != want.truncated {
 				t.Errorf("%q: inspected %q, truncated %v", body, req.Body, req.Truncated)
 			}
-			if in.Host != hostName || in.Tenant != "tenant-a" || in.ClientAddr.Addr().String() != "127.0.0.1" || in.ClientAddr.Port() == 0 || req.URI != "/a%2fb?c=d" || req.Scheme != "https" || req.Method != http.MethodPost || req.Host != hostName {
+			if in.Host != hostName || in.Tenant != "tenant-a" || in.ClientAddr.Addr().String() != "127.0.0.1" ||
+				in.ClientAddr.Port() == 0 || req.URI != "/a%2fb?c=d" || req.Scheme != "https" ||
+				req.Method != http.MethodPost || req.Host != hostName {
 				t.Errorf("unexpected input %+v %+v", in, req)
 			}
 			if got := a.echoed(t).Body; got != body {
@@ -201,7 +215,8 @@ func TestInspection_PanicFailsOneRequest(t *testing.T) {
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
 			t.Errorf("next request on the connection: status = %d, want 200", a.StatusCode)
 		}
-		if logs := e.logs.String(); !strings.Contains(logs, id) || strings.Contains(logs, "12345") || strings.Contains(logs, "secret") {
+		if logs := e.logs.String(); !strings.Contains(logs, id) || strings.Contains(logs, "12345") ||
+			strings.Contains(logs, "secret") {
 			t.Errorf("log:\n%s", logs)
 		}
 	})
@@ -243,8 +258,10 @@ func TestMetrics_AreDeclared(t *testing.T) {
 	}
 	eventually(t, "requests are counted", func() bool {
 		got := e.scrape()
-		return strings.Contains(got, `edgefleet_proxy_requests_total{class="2xx"} 1`) && strings.Contains(got, `edgefleet_proxy_requests_total{class="4xx"} 2`) &&
-			strings.Contains(got, "edgefleet_proxy_request_seconds_count 3") && strings.Contains(got, "edgefleet_proxy_active_requests 0") &&
+		return strings.Contains(got, `edgefleet_proxy_requests_total{class="2xx"} 1`) && strings.Contains(got,
+			`edgefleet_proxy_requests_total{class="4xx"} 2`) &&
+			strings.Contains(got, "edgefleet_proxy_request_seconds_count 3") && strings.Contains(got,
+			"edgefleet_proxy_active_requests 0") &&
 			strings.Contains(got, `edgefleet_proxy_rejected_total{reason="other_host"} 1`)
 	})
 }
@@ -259,18 +276,28 @@ func TestInspection_WithRealEngine(t *testing.T) {
 	}
 	for _, mode := range fleet.Modes {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode }, originServer(t, echo))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode },
+				originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for name, tc := range map[string]struct {
 					method, target, contentType, body string
 					malicious                         bool
 				}{
-					"a page":            {http.MethodGet, "/shop/1?sort=price", "", "", false},
-					"a document":        {http.MethodPost, "/orders", "application/json", `{"item":"kettle","note":"please ring"}`, false},
-					"SQL in the query":  {http.MethodGet, "/shop?id=1%27%20OR%20%271%27=%271", "", "", true},
-					"script in a form":  {http.MethodPost, "/comments", "application/x-www-form-urlencoded", "text=%3Cscript%3Ealert(1)%3C/script%3E", true},
-					"path in a field":   {http.MethodPost, "/files", "application/json", `{"name":"../../../../etc/passwd"}`, true},
-					"command in a form": {http.MethodPost, "/ping", "application/x-www-form-urlencoded", "host=;cat+/etc/passwd", true},
+					"a page": {http.MethodGet, "/shop/1?sort=price", "", "", false},
+					"a document": {
+						http.MethodPost, "/orders", "application/json", `{"item":"kettle","note":"please ring"}`, false,
+					},
+					"SQL in the query": {http.MethodGet, "/shop?id=1%27%20OR%20%271%27=%271", "", "", true},
+					"script in a form": {
+						http.MethodPost, "/comments", "application/x-www-form-urlencoded",
+						"text=%3Cscript%3Ealert(1)%3C/script%3E", true,
+					},
+					"path in a field": {
+						http.MethodPost, "/files", "application/json", `{"name":"../../../../etc/passwd"}`, true,
+					},
+					"command in a form": {
+						http.MethodPost, "/ping", "application/x-www-form-urlencoded", "host=;cat+/etc/passwd", true,
+					},
 				} {
 					t.Run(name, func(t *testing.T) {
 						before := len(e.events.list())
@@ -291,7 +318,8 @@ func TestInspection_WithRealEngine(t *testing.T) {
 							t.Errorf("unexpected number of events: %d", len(got))
 						}
 						for _, ev := range got {
-							if ev.RequestID != a.Header.Get("X-Request-Id") || ev.ResponseStatus != want || ev.Type == "" || len(ev.Rules) == 0 {
+							if ev.RequestID != a.Header.Get("X-Request-Id") || ev.ResponseStatus != want ||
+								ev.Type == "" || len(ev.Rules) == 0 {
 								t.Errorf("unexpected event %+v", ev)
 							}
 						}
@@ -315,22 +343,26 @@ func TestProxy_BlockModePassesUnusualRequests(t *testing.T) {
 		hash(r.Body)
 		w.WriteHeader(http.StatusEarlyHints)
 	})
-	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.HSTS = inspector, hsts }, origin).client(false)
+	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.HSTS = inspector, hsts },
+		origin).client(false)
 	for name, test := range map[string]struct {
 		target, body string
 		header       []string
 		want         int
 	}{
-		"Expect":               {"/", "a=1", []string{"Content-Type", form, "Expect", "100-continue"}, 200},
-		"nameless cookies":     {"/", "", []string{"Cookie", "plain; =value; a=1"}, 200},
-		"JSON of 1,500 leaves": {"/", "[" + strings.Repeat("12345,", 1499) + "1]", []string{"Content-Type", "application/json"}, 200},
+		"Expect":           {"/", "a=1", []string{"Content-Type", form, "Expect", "100-continue"}, 200},
+		"nameless cookies": {"/", "", []string{"Cookie", "plain; =value; a=1"}, 200},
+		"JSON of 1,500 leaves": {
+			"/", "[" + strings.Repeat("12345,", 1499) + "1]", []string{"Content-Type", "application/json"}, 200,
+		},
 		"form of 1,000 fields": {"/", strings.Repeat("a=1&", 999) + "a=1", []string{"Content-Type", form}, 200},
 		"form of 1,001 fields": {"/", strings.Repeat("a=1&", 1000) + "a=1", []string{"Content-Type", form}, 403},
 		"empty XML body":       {"/", "", []string{"Content-Type", "application/xml"}, 200},
 		"; and % in the query": {"/?a=1;b=2&p=100%", "", nil, 200},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := do(t, client, http.MethodPost, "https://"+hostName+test.target, strings.NewReader(test.body), test.header...)
+			got := do(t, client, http.MethodPost, "https://"+hostName+test.target, strings.NewReader(test.body),
+				test.header...)
 			if got.StatusCode != test.want {
 				t.Errorf("status = %d, want %d", got.StatusCode, test.want)
 			}
@@ -354,10 +386,11 @@ func TestMasking_NoSecretLeaks(t *testing.T) {
 	}
 	unreachable := originServer(t, echo)
 	unreachable.Port = 1 // nothing listens on this port
-	for name, origin := range map[string]fleet.Endpoint{"an origin": originServer(t, func(w http.ResponseWriter, r *http.Request) {
-		b, _ := io.ReadAll(r.Body)
-		w.Header().Set("X-Got", fmt.Sprint(strings.Contains(string(b)+r.RequestURI+fmt.Sprint(r.Header), "Geheim")))
-	}), "no origin": unreachable} {
+	for name, origin := range map[string]fleet.Endpoint{"an origin": originServer(t,
+		func(w http.ResponseWriter, r *http.Request) {
+			b, _ := io.ReadAll(r.Body)
+			w.Header().Set("X-Got", fmt.Sprint(strings.Contains(string(b)+r.RequestURI+fmt.Sprint(r.Header), "Geheim")))
+		}), "no origin": unreachable} {
 		t.Run(name, func(t *testing.T) {
 			spans := tracetest.NewSpanRecorder()
 			e := newEdge(t, func(o *proxy.Options, h *state.Host) {
@@ -372,15 +405,18 @@ func TestMasking_NoSecretLeaks(t *testing.T) {
 				"/..%2f" + url.PathEscape(secret) + "?" + attack:       `{"token":"` + secret + `"}`,
 				"/broken?" + attack: `{"token":"` + secret,
 			} {
-				a := do(t, c, http.MethodPost, "https://"+hostName+target, strings.NewReader(body), "Content-Type", "application/json",
-					"Authorization", "Bearer "+secret, "Cookie", "SID="+secret, "Referer", "https://x/?token="+url.QueryEscape(secret), "User-Agent", "sqlmap "+secret)
+				a := do(t, c, http.MethodPost, "https://"+hostName+target, strings.NewReader(body), "Content-Type",
+					"application/json",
+					"Authorization", "Bearer "+secret, "Cookie", "SID="+secret, "Referer",
+					"https://x/?token="+url.QueryEscape(secret), "User-Agent", "sqlmap "+secret)
 				fmt.Fprintln(&output, a.Status, a.Header, a.body)
 				if name == "an origin" && a.StatusCode == http.StatusOK && a.Header.Get("X-Got") != "true" {
 					t.Errorf("%s: the origin did not receive the secret", target)
 				}
 			}
 			e.configure(fleet.ModeMonitoring, nil, listsOf(t, fleet.BundleEntry{Target: "127.0.0.1", List: fleet.ListDeny}))
-			if a := do(t, c, http.MethodPost, "https://"+hostName+"/"+url.PathEscape(secret), strings.NewReader(`{"password":"`+secret+`"}`)); a.StatusCode != http.StatusForbidden {
+			if a := do(t, c, http.MethodPost, "https://"+hostName+"/"+url.PathEscape(secret),
+				strings.NewReader(`{"password":"`+secret+`"}`)); a.StatusCode != http.StatusForbidden {
 				t.Errorf("denylisted client: got %s, want 403", a.Status)
 			}
 			if len(e.events.list()) == 0 || len(spans.Ended()) == 0 {
@@ -394,7 +430,10 @@ func TestMasking_NoSecretLeaks(t *testing.T) {
 				fmt.Fprintln(&output, s.Name(), s.Attributes(), s.Events(), s.Status())
 			}
 			out := strings.ToLower(string(b) + e.logs.String() + e.scrape() + output.String())
-			for _, form := range []string{secret, url.QueryEscape(secret), url.PathEscape(secret), "hunter2", "geheim", base64.StdEncoding.EncodeToString([]byte(secret))} {
+			for _, form := range []string{
+				secret, url.QueryEscape(secret), url.PathEscape(secret), "hunter2", "geheim",
+				base64.StdEncoding.EncodeToString([]byte(secret)),
+			} {
 				if i := strings.Index(out, strings.ToLower(form)); i >= 0 {
 					t.Errorf("%q leaked in …%s…", form, out[max(0, i-200):min(len(out), i+100)])
 				}

@@ -42,7 +42,8 @@ func TestLimits_BodySize(t *testing.T) {
 		if declared.StatusCode != 413 || !strings.Contains(declared.body, declared.Header.Get("X-Request-Id")) {
 			t.Errorf("declared length: got %d %q, want 413", declared.StatusCode, declared.body)
 		}
-		if a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader(strings.Repeat("x", 300<<10))); a.StatusCode != 200 {
+		if a := do(t, c, http.MethodPost, "https://"+hostName+"/",
+			strings.NewReader(strings.Repeat("x", 300<<10))); a.StatusCode != 200 {
 			t.Errorf("at the limit: status = %d, want 200", a.StatusCode)
 		}
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/", &endless{})
@@ -61,7 +62,8 @@ func TestLimits_BodySize(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_rejected_total{reason="body_too_large"} 4`) || strings.Contains(got, "origin_errors_total{") {
+	if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_rejected_total{reason="body_too_large"} 4`) ||
+		strings.Contains(got, "origin_errors_total{") {
 		t.Errorf("origin errors were counted, or rejections were not:\n%s", got)
 	}
 }
@@ -83,7 +85,8 @@ func TestLimits_HeaderSize(t *testing.T) {
 		} else if !strings.Contains(err.Error(), "larger than peer's advertised limit") { // Go's client may enforce the advertised limit locally
 			t.Error(err)
 		}
-		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil, "X-Long", strings.Repeat("x", 4<<10)); a.StatusCode != 200 {
+		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil, "X-Long",
+			strings.Repeat("x", 4<<10)); a.StatusCode != 200 {
 			t.Errorf("below the limit: status = %d, want 200", a.StatusCode)
 		}
 	})
@@ -233,7 +236,8 @@ func TestExpectContinue(t *testing.T) {
 			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, echo))
 			conn := e.dial()
 			r := bufio.NewReader(conn)
-			_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n", hostName)
+			_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n",
+				hostName)
 			if line, err := r.ReadString('\n'); err != nil || !strings.Contains(line, "100") {
 				t.Fatalf("%q, %v; want 100", line, err)
 			}
@@ -333,7 +337,9 @@ func TestMaxBodySize_PerHost(t *testing.T) {
 				bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 					for size, want := range map[int]int{limit: http.StatusOK, limit + 1: http.StatusRequestEntityTooLarge} {
 						text := strings.Repeat("x", size)
-						for name, body := range map[string]io.Reader{"declared": strings.NewReader(text), "chunked": io.MultiReader(strings.NewReader(text))} {
+						for name, body := range map[string]io.Reader{
+							"declared": strings.NewReader(text), "chunked": io.MultiReader(strings.NewReader(text)),
+						} {
 							if got := do(t, c, http.MethodPut, "https://"+hostName+"/", body).StatusCode; got != want {
 								t.Errorf("%d bytes, %s: status = %d, want %d", size, name, got, want)
 							}
@@ -358,7 +364,8 @@ func TestMaxBodySize_Default(t *testing.T) {
 	} {
 		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.MaxBodyBytes = tc.limit }, origin)
 		conn := e.dial()
-		_, _ = fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", hostName, tc.length)
+		_, _ = fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n",
+			hostName, tc.length)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err != nil {
 			t.Fatal(err)

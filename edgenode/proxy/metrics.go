@@ -89,7 +89,8 @@ func (c *counters) list() []fleet.TenantCounters {
 	for k, v := range c.tenants.Range {
 		n := v.(*tenantCounter)
 		out = append(out, fleet.TenantCounters{
-			Tenant: k.(fleet.TenantID), Requests: n.requests.Load(), Detected: n.detected.Load(), Blocked: n.blocked.Load(), Errors: n.errors.Load(), Panics: n.panics.Load(),
+			Tenant: k.(fleet.TenantID), Requests: n.requests.Load(), Detected: n.detected.Load(),
+			Blocked: n.blocked.Load(), Errors: n.errors.Load(), Panics: n.panics.Load(),
 		})
 	}
 	slices.SortFunc(out, func(a, b fleet.TenantCounters) int { return strings.Compare(string(a.Tenant), string(b.Tenant)) })
@@ -108,7 +109,8 @@ type healthCounters struct {
 func (p *Proxy) HealthMetrics() fleet.HealthMetrics {
 	c := p.health
 	v := fleet.HealthMetrics{
-		Requests: c.requests.Load(), Errors: c.errors.Load(), InternalErrors: c.edgeErrors.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
+		Requests: c.requests.Load(), Errors: c.errors.Load(), InternalErrors: c.edgeErrors.Load(),
+		Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
 		Panics: c.panics.Load(), Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
 	}
 	for i := range v.Latency {
@@ -242,8 +244,12 @@ func (p *Proxy) Uninspected() []fleet.HostUninspected {
 	c := &p.uninspected
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.hosts, func(_ uninspectedKey, t *uninspectedTotal) bool { return time.Since(t.Last) > uninspectedRetention })
-	totals := slices.SortedFunc(maps.Values(c.hosts), func(a, b *uninspectedTotal) int { return cmp.Compare(a.lastReport, b.lastReport) })
+	maps.DeleteFunc(c.hosts, func(_ uninspectedKey, t *uninspectedTotal) bool {
+		return time.Since(t.Last) > uninspectedRetention
+	})
+	totals := slices.SortedFunc(maps.Values(c.hosts), func(a, b *uninspectedTotal) int {
+		return cmp.Compare(a.lastReport, b.lastReport)
+	})
 	c.reports++
 	var out []fleet.HostUninspected
 	for _, t := range totals[:min(len(totals), fleet.MaxUninspected)] {

@@ -47,10 +47,16 @@ func TestHealthMetrics_SeparatesEdgeAndOriginErrors(t *testing.T) {
 		do(t, c, http.MethodGet, "https://"+hostName+path, nil)
 	}
 	next := *e.snapshot.Load()
-	next.Hosts = map[fleet.HostName]*state.Host{hostName: {Name: hostName, Tenant: "tenant-a", Origins: []fleet.Endpoint{endpoint(t, "http", closed.Addr())}, AllowedOrigins: loopback}}
+	next.Hosts = map[fleet.HostName]*state.Host{
+		hostName: {
+			Name: hostName, Tenant: "tenant-a", Origins: []fleet.Endpoint{endpoint(t, "http", closed.Addr())},
+			AllowedOrigins: loopback,
+		},
+	}
 	e.snapshot.Store(&next)
 	do(t, c, http.MethodGet, "https://"+hostName+"/", nil)
-	if conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: "unknown.example.com", InsecureSkipVerify: true}); err == nil {
+	if conn, err := tls.Dial("tcp", e.https.Addr().String(),
+		&tls.Config{ServerName: "unknown.example.com", InsecureSkipVerify: true}); err == nil {
 		t.Error(conn.Close(), "an unknown name was served")
 	}
 	var v fleet.HealthMetrics

@@ -234,7 +234,8 @@ func isTLSError(err error) bool {
 		opErr  *net.OpError
 	)
 	// net/http does not export the type of its handshake timeout.
-	return strings.HasSuffix(err.Error(), "TLS handshake timeout") || errors.As(err, &verify) || errors.As(err, &record) || errors.As(err, &alert) ||
+	return strings.HasSuffix(err.Error(), "TLS handshake timeout") || errors.As(err, &verify) ||
+		errors.As(err, &record) || errors.As(err, &alert) ||
 		(errors.As(err, &opErr) && opErr.Op == "remote error")
 }
 
@@ -360,7 +361,8 @@ func (o *origin) failureReason(err error) string {
 	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "remote error" {
 		alert = opErr.Err.Error()
 	}
-	if slices.Contains(certAlerts, alert) || o.certRequested.Load() && (reason == "protocol" || alert == "tls: handshake failure") {
+	if slices.Contains(certAlerts, alert) ||
+		o.certRequested.Load() && (reason == "protocol" || alert == "tls: handshake failure") {
 		return "client_cert"
 	}
 	return reason

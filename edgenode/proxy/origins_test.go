@@ -55,7 +55,8 @@ func respondWith(name string) http.HandlerFunc {
 }
 
 func TestPool_RoundRobin(t *testing.T) {
-	e := newEdge(t, nil, originServer(t, respondWith("a")), originServer(t, respondWith("b")), originServer(t, respondWith("c")))
+	e := newEdge(t, nil, originServer(t, respondWith("a")), originServer(t, respondWith("b")),
+		originServer(t, respondWith("c")))
 	c, got := e.client(true), ""
 	for range 6 {
 		got += do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body
@@ -75,7 +76,8 @@ func TestPool_SkipsFailedOrigin(t *testing.T) {
 		"handshake timeout":    unresponsive(t, "https"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.DialTimeout = 200 * time.Millisecond }, down, originServer(t, echo))
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.DialTimeout = 200 * time.Millisecond },
+				down, originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for range 3 {
 					a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader("body"))
@@ -112,8 +114,12 @@ func TestPool_ClassifiesFailures(t *testing.T) {
 		"an unknown name":            {fleet.Endpoint{Scheme: "http", Host: "nobody.invalid", Port: 80}, 502, "dns"},
 		"another name's certificate": {tlsOrigin(t, hello, "other.example.net"), 502, "tls"},
 		"private address":            {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "forbidden_address"},
-		"a metadata address":         {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "forbidden_address"},
-		"mapped private address":     {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "forbidden_address"},
+		"a metadata address": {
+			fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "forbidden_address",
+		},
+		"mapped private address": {
+			fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "forbidden_address",
+		},
 		"non-HTTP response":          {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
 		"response timeout":           {unresponsive(t, "http"), 504, "timeout"},
 		"handshake timeout":          {unresponsive(t, "https"), 504, "timeout"},
@@ -126,7 +132,8 @@ func TestPool_ClassifiesFailures(t *testing.T) {
 				o.Resolver = resolver(t, func(string) []string { return nil })
 			}, tc.origin)
 			a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil)
-			if a.StatusCode != tc.status || a.Header.Get("Cache-Control") != "no-store" || !strings.Contains(a.body, a.Header.Get("X-Request-Id")) {
+			if a.StatusCode != tc.status || a.Header.Get("Cache-Control") != "no-store" ||
+				!strings.Contains(a.body, a.Header.Get("X-Request-Id")) {
 				t.Errorf("%d %v %q; want %d", a.StatusCode, a.Header, a.body, tc.status)
 			}
 			for _, internal := range []string{tc.origin.Host, "dial", "tcp", "x509", "tls"} {
@@ -137,7 +144,8 @@ func TestPool_ClassifiesFailures(t *testing.T) {
 			if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_origin_errors_total{reason="`+tc.reason+`"} 1`) {
 				t.Errorf("reason %s is not counted once", tc.reason)
 			}
-			if j := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil, "Accept", "application/json"); j.Header.Get("Content-Type") != "application/json" {
+			if j := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil, "Accept",
+				"application/json"); j.Header.Get("Content-Type") != "application/json" {
 				t.Errorf("Content-Type = %q, want JSON", j.Header.Get("Content-Type"))
 			}
 		})
@@ -148,7 +156,8 @@ func TestPool_DoesNotRetrySentRequest(t *testing.T) {
 	var second atomic.Int64
 	breaking := originServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	e := newEdge(t, nil, breaking, originServer(t, func(http.ResponseWriter, *http.Request) { second.Add(1) }))
-	if a := do(t, e.client(false), http.MethodPost, "https://"+hostName+"/", strings.NewReader("pay")); a.StatusCode != 502 || second.Load() != 0 {
+	if a := do(t, e.client(false), http.MethodPost, "https://"+hostName+"/",
+		strings.NewReader("pay")); a.StatusCode != 502 || second.Load() != 0 {
 		t.Errorf("got status %d and %d retries, want 502 and none", a.StatusCode, second.Load())
 	}
 }
@@ -199,7 +208,9 @@ func resolver(t *testing.T, lookup func(name string) []string) *net.Resolver {
 		}
 		for _, a := range addrs {
 			if q.Question[0].Qtype == dns.TypeA {
-				m.Answer = append(m.Answer, &dns.A{Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(a)})
+				m.Answer = append(m.Answer, &dns.A{
+					Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(a),
+				})
 			}
 		}
 		_ = w.WriteMsg(m)
@@ -311,7 +322,8 @@ func TestForward_PreservesCompression(t *testing.T) {
 		w.Header().Set("Content-Encoding", "br")
 		_, _ = fmt.Fprint(w, "\x0b\x02\x80hello\x03")
 	}))
-	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.body != "\x0b\x02\x80hello\x03" || a.Header.Get("Content-Encoding") != "br" {
+	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.body != "\x0b\x02\x80hello\x03" ||
+		a.Header.Get("Content-Encoding") != "br" {
 		t.Errorf("got %q with %v, want the response unchanged", a.body, a.Header)
 	}
 }
@@ -326,7 +338,10 @@ func mutualTLSOrigin(t *testing.T, version uint16, h2 bool, cas ...*certAuthorit
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = fmt.Fprint(w, r.TLS.PeerCertificates[0].DNSNames[0])
 	}))
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{*testCA().issue(t, hostName)}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool, MaxVersion: version}
+	s.TLS = &tls.Config{
+		Certificates: []tls.Certificate{*testCA().issue(t, hostName)}, ClientAuth: tls.RequireAndVerifyClientCert,
+		ClientCAs: pool, MaxVersion: version,
+	}
 	s.EnableHTTP2 = h2
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
 	s.StartTLS()
@@ -369,7 +384,8 @@ func TestOriginTLS_ClientCertificate(t *testing.T) {
 						if a.StatusCode != tc.status || tc.status == 200 && a.body != "edge.example.net" {
 							t.Fatalf("unexpected response %d %q", a.StatusCode, a.body)
 						}
-						if counted := strings.Contains(e.scrape(), `edgefleet_proxy_origin_errors_total{reason="client_cert"} 1`); counted != (tc.status != 200) {
+						if counted := strings.Contains(e.scrape(),
+							`edgefleet_proxy_origin_errors_total{reason="client_cert"} 1`); counted != (tc.status != 200) {
 							t.Errorf("counted as client_cert error = %t, want the opposite\n%s", counted, e.logs.String())
 						}
 						// Another host with the same origin must not use the certificate.

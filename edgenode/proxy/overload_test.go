@@ -56,7 +56,8 @@ func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *sta
 
 // send posts body from a client address, and returns the response with its body closed.
 func (e *busyEdge) send(client, target, body string) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(e.t.Context(), http.MethodPost, "https://"+hostName+target, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(e.t.Context(), http.MethodPost, "https://"+hostName+target,
+		strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +78,8 @@ func (e *busyEdge) expect(step, client, target, body string, want int) {
 	}
 	retry := want == http.StatusTooManyRequests || want == http.StatusServiceUnavailable
 	if res.StatusCode != want || retry != (res.Header.Get("Retry-After") != "") {
-		e.t.Errorf("%s: got status %d with Retry-After %q, want %d", step, res.StatusCode, res.Header.Get("Retry-After"), want)
+		e.t.Errorf("%s: got status %d with Retry-After %q, want %d", step, res.StatusCode,
+			res.Header.Get("Retry-After"), want)
 	}
 }
 
@@ -89,7 +91,8 @@ func (e *busyEdge) stall(client, body string) {
 func (e *busyEdge) await(running int64, queued int) {
 	e.t.Helper()
 	eventually(e.t, "the inspections are running or queued", func() bool {
-		return e.stalled.Load() == running && strings.Contains(e.scrape(), fmt.Sprintf("edgefleet_waf_queued_inspections %d\n", queued))
+		return e.stalled.Load() == running && strings.Contains(e.scrape(),
+			fmt.Sprintf("edgefleet_waf_queued_inspections %d\n", queued))
 	})
 }
 

@@ -132,10 +132,14 @@ func echoTarget(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(
 
 // Amazon S3 does not normalize keys, and Signature Version 4 signs the path as it is.
 func TestPath_Preserved(t *testing.T) {
-	for name, origin := range map[string]fleet.Endpoint{"http/1.1": originServer(t, echoTarget), "h2": tlsOrigin(t, echoTarget, hostName)} {
+	for name, origin := range map[string]fleet.Endpoint{
+		"http/1.1": originServer(t, echoTarget), "h2": tlsOrigin(t, echoTarget, hostName),
+	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.PreservePath = true }, origin)
-			for _, path := range []string{"/b/a/./c", "/b/a/../c?x=1", "/b/..", "/../b", "//b/./c", "/b/a%09b", "/b/a%2fb|c", "/b/\u00e9%c3%a9", "/b?"} {
+			for _, path := range []string{
+				"/b/a/./c", "/b/a/../c?x=1", "/b/..", "/../b", "//b/./c", "/b/a%09b", "/b/a%2fb|c", "/b/\u00e9%c3%a9", "/b?",
+			} {
 				if status, got := e.getTarget(path); status != http.StatusOK || got != path {
 					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
 				}
@@ -161,17 +165,27 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 	under := func(prefix string) []fleet.RuleCondition {
 		return []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "uri", Value: prefix + "/**"}}
 	}
-	segment := []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "path[0]", Value: "admin"}, {Type: fleet.MatchAbsent, Point: "path[1]"}}
+	segment := []fleet.RuleCondition{
+		{Type: fleet.MatchEqual, Point: "path[0]", Value: "admin"}, {Type: fleet.MatchAbsent, Point: "path[1]"},
+	}
 	const attack = "?id=1%27%20OR%20%271%27=%271"
 	for name, tc := range map[string]struct {
 		mode fleet.Mode
 		rule fleet.RuleSpec
 	}{
-		"virtual patch":            {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: under("/admin")}},
+		"virtual patch": {
+			fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: under("/admin")},
+		},
 		"virtual patch by segment": {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: segment}},
-		"stricter mode":            {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock, Conditions: under("/admin")}},
-		"mode off":                 {fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff, Conditions: under("/public")}},
-		"mode monitoring":          {fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeMonitoring, Conditions: under("/public")}},
+		"stricter mode": {
+			fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock, Conditions: under("/admin")},
+		},
+		"mode off": {
+			fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff, Conditions: under("/public")},
+		},
+		"mode monitoring": {
+			fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeMonitoring, Conditions: under("/public")},
+		},
 	} {
 		for _, preserve := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/preserve=%t", name, preserve), func(t *testing.T) {
@@ -203,7 +217,9 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 
 // An ambiguous path is inspected, so an attack in it is reported whether or not the request is forwarded.
 func TestPath_AmbiguousPathIsReported(t *testing.T) {
-	for mode, want := range map[fleet.Mode]int{fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusOK, fleet.ModeBlock: http.StatusForbidden} {
+	for mode, want := range map[fleet.Mode]int{
+		fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusOK, fleet.ModeBlock: http.StatusForbidden,
+	} {
 		e := newKeywordEdge(t, mode, echoTarget)
 		if status, _ := e.getTarget("/..%2fattack"); status != want {
 			t.Errorf("%s: status = %d, want %d", mode, status, want)

@@ -135,7 +135,9 @@ func (p *pool) orderByClient(client netip.Addr) []*origin {
 // roundTrip sends r to up to maxAttempts origins and returns the first response. It retries if the request cannot have
 // arrived. It also retries a request without a body and with a safe method (RFC 9110 section 9.2.1) if the connection
 // was lost. onFailure is called for each failed attempt. route is nil for shared connections.
-func (p *pool) roundTrip(r *http.Request, client netip.Addr, route *privateRoute, onFailure func(reason string)) (*http.Response, error) {
+func (p *pool) roundTrip(
+	r *http.Request, client netip.Addr, route *privateRoute, onFailure func(reason string),
+) (*http.Response, error) {
 	var err error
 	for _, m := range route.order(p.order(time.Now(), client)) {
 		attempt := r.WithContext(r.Context())
@@ -159,7 +161,8 @@ func (p *pool) roundTrip(r *http.Request, client netip.Addr, route *privateRoute
 		reason := m.failureReason(err)
 		onFailure(reason)
 		p.recordFailure(r.Context(), m, reason, err)
-		retryable := isConnectError(err) || sent == nil && isSafeToRetry(r) && (reason == "protocol" || reason == "busy" || reason == "client_cert")
+		retryable := isConnectError(err) ||
+			sent == nil && isSafeToRetry(r) && (reason == "protocol" || reason == "busy" || reason == "client_cert")
 		if !retryable || sent != nil && sent.started.Load() {
 			return nil, err
 		}
@@ -176,7 +179,8 @@ func urlScheme(e fleet.Endpoint) string {
 }
 
 func isSafeToRetry(r *http.Request) bool {
-	return (r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions) && r.Header.Get("Upgrade") == ""
+	return (r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions) &&
+		r.Header.Get("Upgrade") == ""
 }
 
 // recordFailure counts a failed attempt against m.
@@ -204,7 +208,8 @@ func (p *pool) eject(ctx context.Context, m *origin, reason string) {
 	m.recordOutage(reason, now)
 	m.ejections.Add(1)
 	m.errors.Store(0)
-	p.log.WarnContext(ctx, "ejected failing origin", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address(), "reason", reason, "duration", duration.String())
+	p.log.WarnContext(ctx, "ejected failing origin", "tenant", p.host.Tenant, "host", p.host.Name, "origin",
+		m.endpoint.Address(), "reason", reason, "duration", duration.String())
 }
 
 // recordSuccess resets the failure state of o after a response.

@@ -39,7 +39,8 @@ func TestAffinity_PinsClientToOrigin(t *testing.T) {
 func TestAffinity_FailsOver(t *testing.T) {
 	up := originServer(t, respondWith("up"))
 	for range 6 {
-		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP }, closedPort(t), up)
+		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP },
+			closedPort(t), up)
 		for range 3 {
 			if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "up" {
 				t.Fatalf("got %d %q, want the healthy origin", a.StatusCode, a.body)
@@ -92,7 +93,8 @@ func TestPool_RetriesOnlySafeRequests(t *testing.T) {
 			var arrived atomic.Int64
 			breaking := originServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 			e := newEdge(t, nil, breaking, originServer(t, func(http.ResponseWriter, *http.Request) { arrived.Add(1) }))
-			if a := do(t, e.client(false), tc.method, "https://"+hostName+"/", strings.NewReader(tc.body)); a.StatusCode != tc.status || arrived.Load() != tc.arrived {
+			if a := do(t, e.client(false), tc.method, "https://"+hostName+"/",
+				strings.NewReader(tc.body)); a.StatusCode != tc.status || arrived.Load() != tc.arrived {
 				t.Errorf("got status %d with %d retries, want %+v", a.StatusCode, arrived.Load(), tc)
 			}
 		})
@@ -117,7 +119,8 @@ func TestHealthCheck_EjectsAndRestores(t *testing.T) {
 	}, originServer(t, checked), originServer(t, respondWith("other")))
 	c := e.client(true)
 	twice := func() string {
-		return do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body + do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body
+		return do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body + do(t, c, http.MethodGet,
+			"https://"+hostName+"/", nil).body
 	}
 	eventually(t, "the origin is probed without traffic", func() bool {
 		_, ok := probes.Load(hostName + " edgefleet-health-check q=1")
@@ -185,7 +188,9 @@ func TestPool_LimitsConnections(t *testing.T) {
 func TestOriginTLS_CustomNameAndCA(t *testing.T) {
 	customCA := newCA("theirs")
 	server := func(a *certAuthority, name string) fleet.Endpoint {
-		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName) }))
+		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName)
+		}))
 		s.TLS = tlsFor(a.issue(t, name))
 		s.EnableHTTP2 = true
 		s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
@@ -242,11 +247,14 @@ func TestGRPC_RawHTTP2Streams(t *testing.T) {
 	plain.Config.Protocols.SetUnencryptedHTTP2(true)
 	plain.Start()
 	t.Cleanup(plain.Close)
-	for name, o := range map[string]fleet.Endpoint{"with TLS": tlsOrigin(t, serve, hostName), "without": endpoint(t, "h2c", plain.Listener.Addr())} {
+	for name, o := range map[string]fleet.Endpoint{
+		"with TLS": tlsOrigin(t, serve, hostName), "without": endpoint(t, "h2c", plain.Listener.Addr()),
+	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = fleet.ModeOff }, o)
 			body, write := io.Pipe()
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/pkg.Service/Method", body)
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost,
+				"https://"+hostName+"/pkg.Service/Method", body)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -307,7 +315,8 @@ func TestEjectedOrigins_ReportsReasons(t *testing.T) {
 	}
 	eventually(t, "both origins are reported with their reasons", func() bool {
 		got := reported()
-		return len(got) == 2 && got[failing.Address()] == "health check: status 503" && got[unreachable.Address()] == "health check: dial"
+		return len(got) == 2 && got[failing.Address()] == "health check: status 503" &&
+			got[unreachable.Address()] == "health check: dial"
 	})
 	healthy.Store(true)
 	eventually(t, "the recovered origin is no longer reported", func() bool {
@@ -325,7 +334,8 @@ func TestEjectedOrigins_ReportsClientCertificate(t *testing.T) {
 		t.Errorf("got %+v, want one origin with reason client_cert", got)
 	}
 	e.setOriginCerts(originCerts(at, "1", known.issue(t, "edge.example.net")))
-	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 || len(e.proxy.EjectedOrigins()) != 0 {
+	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 ||
+		len(e.proxy.EjectedOrigins()) != 0 {
 		t.Errorf("got status %d and ejected origins %+v, want 200 and none", a.StatusCode, e.proxy.EjectedOrigins())
 	}
 }

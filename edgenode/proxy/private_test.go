@@ -31,7 +31,8 @@ func connectionAuthOrigin(t *testing.T, scheme string, open *atomic.Int64) fleet
 		switch {
 		case strings.HasSuffix(credentials, "hello"):
 			state.challenged.Store(true)
-		case strings.HasSuffix(credentials, "proof") && state.challenged.Load() && r.ProtoMajor == 1 && !state.authenticated.Swap(true):
+		case strings.HasSuffix(credentials, "proof") && state.challenged.Load() && r.ProtoMajor == 1 &&
+			!state.authenticated.Swap(true):
 			open.Add(1)
 		}
 		if !state.authenticated.Load() {
@@ -54,7 +55,9 @@ func connectionAuthOrigin(t *testing.T, scheme string, open *atomic.Int64) fleet
 		}
 	}
 	if scheme == "https" {
-		s.TLS = &tls.Config{Certificates: []tls.Certificate{*testCA().issue(t, hostName)}, NextProtos: []string{"h2", "http/1.1"}}
+		s.TLS = &tls.Config{
+			Certificates: []tls.Certificate{*testCA().issue(t, hostName)}, NextProtos: []string{"h2", "http/1.1"},
+		}
 		s.EnableHTTP2 = true
 		s.StartTLS()
 	} else {
@@ -106,7 +109,8 @@ func TestConnectionAuthentication_SeparatesClientsOfATrustedProxy(t *testing.T) 
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.TrustedProxies = []netip.Prefix{loopback[0]} },
 		connectionAuthOrigin(t, "http", &atomic.Int64{}))
 	balancer := e.client(false)
-	expectStatus(t, "first step", balancer, http.StatusUnauthorized, "X-Forwarded-For", "192.0.2.1", "Authorization", "NTLM hello")
+	expectStatus(t, "first step", balancer, http.StatusUnauthorized, "X-Forwarded-For", "192.0.2.1", "Authorization",
+		"NTLM hello")
 	expectStatus(t, "second step", balancer, http.StatusOK, "X-Forwarded-For", "192.0.2.1", "Authorization", "NTLM proof")
 	expectStatus(t, "stranger", balancer, http.StatusUnauthorized, "X-Forwarded-For", "192.0.2.2")
 }

@@ -68,7 +68,9 @@ func New(o Options) (*Proxy, error) {
 		options: o, limits: o.Limits.withDefaults(), log: o.Telemetry.Logger,
 		buffers: newBufferPool(), via: "edgefleet-" + string(o.Node), loop: loopName(o.Cluster),
 	}
-	p.admission = admission.New(admission.Options{CPUs: p.limits.InspectCPUs, MemoryBytes: p.limits.InspectMemoryBytes, Timeout: p.limits.InspectWait})
+	p.admission = admission.New(admission.Options{
+		CPUs: p.limits.InspectCPUs, MemoryBytes: p.limits.InspectMemoryBytes, Timeout: p.limits.InspectWait,
+	})
 	p.background = newBackground()
 	p.inProgress.tenants, p.inProgress.clients = map[fleet.TenantID]int{}, map[netip.Prefix]int{}
 	o.Telemetry.Gauge("edgefleet_waf_queued_inspections", func() []observability.Sample {
@@ -120,7 +122,8 @@ func (p *Proxy) Run(ctx context.Context, https, plain net.Listener) error {
 		return nil
 	})
 	g.Go(func() error {
-		p.origins.runHealthChecks(ctx, p.snapshot, http.Header{"Via": {"1.1 " + p.via}, loopHeader: {p.loop}, "User-Agent": {probeAgent}})
+		p.origins.runHealthChecks(ctx, p.snapshot,
+			http.Header{"Via": {"1.1 " + p.via}, loopHeader: {p.loop}, "User-Agent": {probeAgent}})
 		return nil
 	})
 	g.Go(func() error {

@@ -48,7 +48,8 @@ func (p *Proxy) clientAddr(peer netip.AddrPort, h http.Header) netip.AddrPort {
 // rejectDenylisted reports and rejects a request from a denylisted client without reading its body.
 func (x *exchange) rejectDenylisted() error {
 	in := x.input(x.head())
-	x.reportDenied(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
+	x.reportDenied(in, fleet.AttackBlockedSource,
+		fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
 	return x.blockRejection(waf.Decision{Block: true, Reason: rules.BlockedSource}, in)
 }
 
@@ -130,12 +131,16 @@ func (x *exchange) rejectRateLimited(delay rateDelay) *rejection {
 	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "the request rate exceeds the limit", Severity: "notice"}
 	x.reportDenied(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
 	x.proxy.counters.forTenant(x.host.Tenant).blocked.Add(1)
-	return &rejection{status: cmp.Or(delay.limit.Status, http.StatusTooManyRequests), retryAfter: max(1, int(math.Ceil(delay.wait.Seconds())))}
+	return &rejection{
+		status:     cmp.Or(delay.limit.Status, http.StatusTooManyRequests),
+		retryAfter: max(1, int(math.Ceil(delay.wait.Seconds()))),
+	}
 }
 
 // withSmallBody returns r with its body if that is small and still unread, so that the event can show the path.
 func (x *exchange) withSmallBody(r *request.Request) *request.Request {
-	if x.body == nil || x.body.started.Load() || x.r.ContentLength < 0 || x.r.ContentLength > minBuffer || expectsContinue(x.r) {
+	if x.body == nil || x.body.started.Load() || x.r.ContentLength < 0 || x.r.ContentLength > minBuffer ||
+		expectsContinue(x.r) {
 		return r
 	}
 	in := r.Input()

@@ -46,7 +46,9 @@ func (e *edge) configure(mode fleet.Mode, set *rules.Set, lists *iplist.Table) {
 	e.snapshot.Store(&next)
 }
 
-var sharedLenientEngine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{AnomalyThreshold: 10_000}) })
+var sharedLenientEngine = sync.OnceValues(func() (*waf.Engine, error) {
+	return waf.NewEngine(waf.Options{AnomalyThreshold: 10_000})
+})
 
 // lenientEngine returns an engine whose threshold the managed rules never reach.
 func lenientEngine(t testing.TB) *waf.Engine {
@@ -72,11 +74,15 @@ func TestIPLists_AllModes(t *testing.T) {
 	}, originServer(t, func(_ http.ResponseWriter, r *http.Request) { client = r.Header.Get("X-Forwarded-For") }))
 	c := e.client(false)
 	lists := listsOf(t,
-		fleet.BundleEntry{Target: "203.0.113.1", List: fleet.ListDeny}, fleet.BundleEntry{Target: "203.0.113.2", List: fleet.ListGray},
-		fleet.BundleEntry{Target: "203.0.113.3", List: fleet.ListAllow}, fleet.BundleEntry{Target: "203.0.113.4", List: fleet.ListDeny, Until: time.Now().Unix() - 1},
+		fleet.BundleEntry{Target: "203.0.113.1", List: fleet.ListDeny},
+		fleet.BundleEntry{Target: "203.0.113.2", List: fleet.ListGray},
+		fleet.BundleEntry{Target: "203.0.113.3", List: fleet.ListAllow},
+		fleet.BundleEntry{Target: "203.0.113.4", List: fleet.ListDeny, Until: time.Now().Unix() - 1},
 		fleet.BundleEntry{Target: "country:XX", List: fleet.ListDeny},
 	)
-	evil := compileRules(t, fleet.BundleRule{ID: "d", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "evil", AttackType: fleet.AttackCustom}})
+	evil := compileRules(t, fleet.BundleRule{
+		ID: "d", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "evil", AttackType: fleet.AttackCustom},
+	})
 	for _, mode := range fleet.Modes {
 		e.configure(mode, evil, lists)
 		for _, tt := range []struct {
@@ -94,7 +100,8 @@ func TestIPLists_AllModes(t *testing.T) {
 		} {
 			client = ""
 			// The first entry is forged by the client and must be ignored.
-			a := do(t, c, http.MethodGet, "https://"+hostName+tt.uri, http.NoBody, "User-Agent", "Mozilla/5.0", "X-Forwarded-For", "203.0.113.3, "+tt.from)
+			a := do(t, c, http.MethodGet, "https://"+hostName+tt.uri, http.NoBody, "User-Agent", "Mozilla/5.0",
+				"X-Forwarded-For", "203.0.113.3, "+tt.from)
 			if blocked := a.StatusCode == http.StatusForbidden; blocked != tt.blocked[mode] || !blocked && client != tt.from {
 				t.Errorf("%s: %s from %s: status %d, the origin saw %q", mode, tt.uri, tt.from, a.StatusCode, client)
 			}
@@ -108,11 +115,13 @@ func TestEvent_RateLimitAndDenylist(t *testing.T) {
 	}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	limit := compileRules(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{
-		Kind: fleet.RuleRateLimit, Point: fleet.Point{{"header", "X-KEY"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600, Status: 420},
+		Kind: fleet.RuleRateLimit, Point: fleet.Point{{"header", "X-KEY"}},
+		RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600, Status: 420},
 	}})
 	e.configure(fleet.ModeMonitoring, limit, nil)
 	for i, want := range []int{200, 200, 420, 420, 420} {
-		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", http.NoBody, "X-Key", "a"); a.StatusCode != want || want == 420 && a.Header.Get("Retry-After") == "" {
+		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", http.NoBody, "X-Key", "a"); a.StatusCode != want ||
+			want == 420 && a.Header.Get("Retry-After") == "" {
 			t.Errorf("request %d: status %d, want %d", i+1, a.StatusCode, want)
 		}
 	}
@@ -126,7 +135,8 @@ func TestEvent_RateLimitAndDenylist(t *testing.T) {
 	seen := map[fleet.AttackType]int{}
 	for _, ev := range e.events.list() {
 		seen[ev.Type]++
-		if ev.Status != fleet.Blocked || ev.ClientIP != "127.0.0.1" || ev.Country != "XX" || ev.NodeID == "" || ev.Mode != fleet.ModeMonitoring {
+		if ev.Status != fleet.Blocked || ev.ClientIP != "127.0.0.1" || ev.Country != "XX" || ev.NodeID == "" ||
+			ev.Mode != fleet.ModeMonitoring {
 			t.Errorf("unexpected event %+v", ev)
 		}
 	}
@@ -138,7 +148,8 @@ func TestEvent_RateLimitAndDenylist(t *testing.T) {
 // If too many requests are delayed already, the rejection names the limit that caused the delay.
 func TestRateLimit_EventNamesRule(t *testing.T) {
 	inspector := lenientEngine(t)
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.Limits.Concurrent = inspector, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.Limits.Concurrent = inspector, 3 },
+		originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	for _, slow := range []fleet.RuleID{"a", "b"} {
 		var all []fleet.BundleRule
@@ -148,7 +159,9 @@ func TestRateLimit_EventNamesRule(t *testing.T) {
 				l = fleet.RateLimit{Requests: 1, PerSeconds: 4, DelayMS: 5000}
 			}
 			point := fleet.Point{{"header", "X-" + strings.ToUpper(string(id))}}
-			all = append(all, fleet.BundleRule{ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: point, RateLimit: &l}})
+			all = append(all, fleet.BundleRule{
+				ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: point, RateLimit: &l},
+			})
 		}
 		e.configure(fleet.ModeMonitoring, compileRules(t, all...), nil)
 		for range 2 {
@@ -166,7 +179,8 @@ func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 	var origin collector
 	e := withEngine(t, fleet.ModeMonitoring, originServer(t, origin.serve), func(_ *proxy.Options, h *state.Host) {
 		h.Rules = compileRules(t, fleet.BundleRule{ID: "logins", Spec: fleet.RuleSpec{
-			Kind: fleet.RuleRateLimit, Point: fleet.Point{{"post"}, {"form_urlencoded", "user"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600},
+			Kind: fleet.RuleRateLimit, Point: fleet.Point{{"post"}, {"form_urlencoded", "user"}},
+			RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600},
 		}})
 	})
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
@@ -188,7 +202,11 @@ func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 // A large body is not read, so its secrets cannot be masked in the path.
 func TestRateLimit_EventShowsThePathIfTheBodyIsSmall(t *testing.T) {
 	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
-		h.Rules = compileRules(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600}}})
+		h.Rules = compileRules(t, fleet.BundleRule{
+			ID: "r", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600},
+			},
+		})
 	}, originServer(t, hello))
 	for _, size := range []int{10, 4 << 10, 4<<10 + 1} {
 		do(t, e.client(false), http.MethodPost, "https://"+hostName+"/login", strings.NewReader(strings.Repeat("a", size)))

@@ -84,7 +84,9 @@ func (x *exchange) reject(err error) {
 }
 
 func (x *exchange) writeBlockPage(page fleet.BlockPage) {
-	content := rules.RenderPage(page, rules.PageValues{RequestID: x.id, Host: string(x.name), ClientAddress: x.client.Addr().String()})
+	content := rules.RenderPage(page, rules.PageValues{
+		RequestID: x.id, Host: string(x.name), ClientAddress: x.client.Addr().String(),
+	})
 	h := x.w.Header()
 	clear(h)
 	h.Set("Content-Type", page.ContentType+"; charset=utf-8")
@@ -159,8 +161,9 @@ func renderPage(status int, id, accept string) (contentType, content string) {
 		}
 		return "application/json", string(b) + "\n"
 	case status == http.StatusForbidden:
-		return "text/html; charset=utf-8", fmt.Sprintf("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>%d %s</title></head>\n"+
-			"<body><h1>%s</h1><p>Request ID: <code>%s</code></p></body></html>\n", status, title, message, id)
+		return "text/html; charset=utf-8",
+			fmt.Sprintf("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>%d %s</title></head>\n"+
+				"<body><h1>%s</h1><p>Request ID: <code>%s</code></p></body></html>\n", status, title, message, id)
 	}
 	return "text/plain; charset=utf-8", fmt.Sprintf("%d %s\n%s\nRequest ID: %s\n", status, title, message, id)
 }

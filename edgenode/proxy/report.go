@@ -189,7 +189,8 @@ func (x *exchange) isDetected() bool {
 func (x *exchange) countUsage() {
 	in, status := x.findings.clean, x.findings.status
 	x.findings.clean = nil // a stream may last for hours
-	if in == nil || x.proxy.options.Usage == nil || status >= statusClientGone || status == http.StatusNotFound || status == http.StatusMethodNotAllowed {
+	if in == nil || x.proxy.options.Usage == nil || status >= statusClientGone || status == http.StatusNotFound ||
+		status == http.StatusMethodNotAllowed {
 		return
 	}
 	x.proxy.options.Usage.Count(usage.Request{

@@ -44,12 +44,24 @@ func TestResponse_LeakDetection(t *testing.T) {
 		"blocked":                 {blocking, "text/html; charset=utf-8", "", leak, 403, 1},
 		"blocked when compressed": {blocking, "text/html", "br, gzip;q=0.5", leak + strings.Repeat(" ", 10<<20), 403, 1},
 		"client requests an unsupported encoding": {blocking, "application/ld+json", "br", leak, 403, 1},
-		"reported in monitoring":                  {func(h *state.Host) { h.Mode = fleet.ModeMonitoring }, "text/html", "", leak, 200, 1},
-		"virtual patch in monitoring":             {withRule(fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: leaks}), "text/html", "", leak, 403, 2},
-		"disabled attack type":                    {withRule(fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: leaks}), "text/html", "", leak, 200, 0},
-		"response inspection off":                 {func(h *state.Host) { h.Sensitivity.InspectResponses = false }, "text/html", "", leak, 200, 0},
-		"binary content type":                     {blocking, "application/zip", "", leak, 200, 0},
-		"beyond the limit":                        {blocking, "text/html", "", strings.Repeat("kettle ", waf.ResponseLimit) + leak, 200, 0},
+		"reported in monitoring": {
+			func(h *state.Host) { h.Mode = fleet.ModeMonitoring }, "text/html", "", leak, 200, 1,
+		},
+		"virtual patch in monitoring": {
+			withRule(fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: leaks}), "text/html",
+			"", leak, 403, 2,
+		},
+		"disabled attack type": {
+			withRule(fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: leaks}),
+			"text/html", "", leak, 200, 0,
+		},
+		"response inspection off": {
+			func(h *state.Host) { h.Sensitivity.InspectResponses = false }, "text/html", "", leak, 200, 0,
+		},
+		"binary content type": {blocking, "application/zip", "", leak, 200, 0},
+		"beyond the limit": {
+			blocking, "text/html", "", strings.Repeat("kettle ", waf.ResponseLimit) + leak, 200, 0,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newResponseEdge(t, tc.change, func(w http.ResponseWriter, r *http.Request) {
@@ -67,11 +79,13 @@ func TestResponse_LeakDetection(t *testing.T) {
 				_, _ = body.WriteTo(w)
 			})
 			a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", http.NoBody, "Accept-Encoding", tc.accept)
-			if a.StatusCode != tc.status || tc.status == 200 && a.body != tc.text || tc.status != 200 && strings.Contains(a.body, "hunter2") {
+			if a.StatusCode != tc.status || tc.status == 200 && a.body != tc.text ||
+				tc.status != 200 && strings.Contains(a.body, "hunter2") {
 				t.Errorf("unexpected status %d with %d bytes", a.StatusCode, len(a.body))
 			}
 			got := e.events.list()
-			if len(got) != tc.events || strings.Contains(fmt.Sprint(got), "hunter2") || len(got) > 0 && (got[0].Type != fleet.AttackInfoLeak || got[0].ResponseStatus != tc.status) {
+			if len(got) != tc.events || strings.Contains(fmt.Sprint(got), "hunter2") ||
+				len(got) > 0 && (got[0].Type != fleet.AttackInfoLeak || got[0].ResponseStatus != tc.status) {
 				t.Errorf("unexpected events %+v", got)
 			}
 		})

@@ -57,7 +57,9 @@ type scanner struct {
 
 // startScanner takes over the request body. It owns n from then on.
 func (x *exchange) startScanner(ctx context.Context, n *inspection) *scanner {
-	s := &scanner{inspection: n, body: x.body, released: make(chan struct{}), requested: make(chan struct{}), done: make(chan struct{})}
+	s := &scanner{
+		inspection: n, body: x.body, released: make(chan struct{}), requested: make(chan struct{}), done: make(chan struct{}),
+	}
 	s.reader, s.writer = io.Pipe()
 	s.release = sync.OnceFunc(func() { close(s.released) })
 	s.request = sync.OnceFunc(func() { close(s.requested) })
@@ -149,7 +151,9 @@ func (s *scanner) scanPrefix(ctx context.Context) error {
 				return err
 			}
 		case errors.Is(err, io.EOF), len(s.buf) > limit:
-			return s.submit(ctx, segment{body: s.buf[:min(len(s.buf), limit)], truncated: len(s.buf) > limit, trailer: s.trailer(err)})
+			return s.submit(ctx, segment{
+				body: s.buf[:min(len(s.buf), limit)], truncated: len(s.buf) > limit, trailer: s.trailer(err),
+			})
 		case err != nil:
 			return s.abort(ctx, err)
 		case !armed || length >= 0: // an upload of declared length is inspected early only if it stalls

@@ -31,7 +31,10 @@ const scannerHost = "127.0x1"
 func newScannerEdge(t *testing.T, limits proxy.Limits, h http.HandlerFunc) *edge {
 	t.Helper()
 	e := newLimitedEdge(t, limits, h)
-	e.serve(&state.Host{Name: scannerHost, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback})
+	e.serve(&state.Host{
+		Name: scannerHost, Tenant: "tenant-a", Mode: fleet.ModeBlock,
+		Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback,
+	})
 	return e
 }
 
@@ -90,7 +93,8 @@ func TestScanner_Testssl(t *testing.T) {
 	if err := os.WriteFile(ca, []byte(testCA().pem()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out := runTool(t, 4*time.Minute, testssl, "--quiet", "--color", "0", "--warnings", "batch", "--fast", "--nodns", "min", "--add-ca", ca, "--ip", "127.0.0.1",
+	out := runTool(t, 4*time.Minute, testssl, "--quiet", "--color", "0", "--warnings", "batch", "--fast", "--nodns",
+		"min", "--add-ca", ca, "--ip", "127.0.0.1",
 		"-p", "-s", "-U", "--jsonfile", report, "https://"+scannerHost+":"+e.port())
 	raw, err := os.ReadFile(report)
 	if err != nil {
@@ -115,7 +119,10 @@ func TestScanner_Testssl(t *testing.T) {
 		}
 	}
 	// Verify that the scan ran real handshakes.
-	for id, want := range map[string]string{"TLS1_2": "OK", "TLS1_3": "OK", "SSLv3": "OK", "heartbleed": "OK", "ROBOT": "OK", "cipherlist_LOW": "OK", "cipherlist_NULL": "OK"} {
+	for id, want := range map[string]string{
+		"TLS1_2": "OK", "TLS1_3": "OK", "SSLv3": "OK", "heartbleed": "OK", "ROBOT": "OK", "cipherlist_LOW": "OK",
+		"cipherlist_NULL": "OK",
+	} {
 		if severities[id] != want {
 			t.Errorf("%s is %q, want %s\n%s", id, severities[id], want, out)
 		}
@@ -188,7 +195,8 @@ func TestScanner_Slowhttptest(t *testing.T) {
 			e := newScannerEdge(t, proxy.Limits{HeaderTimeout: limit, ProgressTimeout: limit, IdleTimeout: limit}, hello)
 			attacked, c := make(chan string, 1), e.client(true)
 			go func() {
-				args := append(slices.Clone(attack), "-c", strconv.Itoa(connections), "-r", "300", "-l", "60", "-p", "20", "-u", "http://"+scannerHost+":"+e.relay()+"/")
+				args := append(slices.Clone(attack), "-c", strconv.Itoa(connections), "-r", "300", "-l", "60", "-p",
+					"20", "-u", "http://"+scannerHost+":"+e.relay()+"/")
 				attacked <- runTool(t, 3*time.Minute, slowhttptest, args...)
 			}()
 			probes := 0

@@ -37,8 +37,10 @@ func TestHTTP01Challenge(t *testing.T) {
 		})
 	}
 	t.Run("unknown token is forwarded without client headers", func(t *testing.T) {
-		s := do(t, c, http.MethodGet, "http://"+hostName+base+"other", nil, "User-Agent", "${jndi:x}", "Cookie", "a=b", "Via", "1.1 ca").echoed(t)
-		if s.URI != base+"other" || s.Host != hostName || s.Header.Get("X-Forwarded-Proto") != "http" || s.Header.Get("User-Agent") != "" || s.Header.Get("Cookie") != "" {
+		s := do(t, c, http.MethodGet, "http://"+hostName+base+"other", nil, "User-Agent", "${jndi:x}", "Cookie", "a=b",
+			"Via", "1.1 ca").echoed(t)
+		if s.URI != base+"other" || s.Host != hostName || s.Header.Get("X-Forwarded-Proto") != "http" ||
+			s.Header.Get("User-Agent") != "" || s.Header.Get("Cookie") != "" {
 			t.Errorf("origin got %+v", s)
 		}
 	})
@@ -48,7 +50,8 @@ func TestHTTP01Challenge(t *testing.T) {
 		}
 	})
 	t.Run("loop is rejected", func(t *testing.T) {
-		if a := do(t, c, http.MethodGet, "http://"+hostName+base+"other", nil, "Via", "1.1 edgefleet-n1"); a.StatusCode != 508 {
+		if a := do(t, c, http.MethodGet, "http://"+hostName+base+"other", nil, "Via",
+			"1.1 edgefleet-n1"); a.StatusCode != 508 {
 			t.Errorf("status = %d, want 508", a.StatusCode)
 		}
 	})
@@ -146,7 +149,8 @@ func TestTLSALPN01Challenge(t *testing.T) {
 		}
 	}
 	if !found || len(leaf.DNSNames) != 1 || leaf.DNSNames[0] != "new.example.com" {
-		t.Errorf("got names %v, challenge extension valid: %v; want only the challenge name and a valid extension", leaf.DNSNames, found)
+		t.Errorf("got names %v, challenge extension valid: %v; want only the challenge name and a valid extension",
+			leaf.DNSNames, found)
 	}
 	for _, tc := range []struct {
 		name   string
@@ -185,8 +189,10 @@ func TestPlainHTTP_ServedBehindCDN(t *testing.T) {
 	plain.Plain, plain.Mode = true, fleet.ModeBlock
 	e.serve(plain, newHost(t, otherName, "a", origin, fleet.HostTLS{}))
 	c := e.client(false)
-	if a := do(t, c, http.MethodGet, "http://"+hostName+"/x", nil); a.StatusCode != http.StatusTeapot || scheme != "http" || a.Header.Get("Strict-Transport-Security") != "" {
-		t.Errorf("got status %d, scheme %s at the origin and headers %v; want 418 over http without HSTS", a.StatusCode, scheme, a.Header)
+	if a := do(t, c, http.MethodGet, "http://"+hostName+"/x", nil); a.StatusCode != http.StatusTeapot ||
+		scheme != "http" || a.Header.Get("Strict-Transport-Security") != "" {
+		t.Errorf("got status %d, scheme %s at the origin and headers %v; want 418 over http without HSTS", a.StatusCode,
+			scheme, a.Header)
 	}
 	if a := do(t, c, http.MethodGet, "http://"+hostName+"/attack", nil); a.StatusCode != http.StatusForbidden {
 		t.Errorf("attack: status = %d, want 403", a.StatusCode)
@@ -245,7 +251,9 @@ func TestCanonicalHost(t *testing.T) {
 }
 
 func FuzzCanonicalHost(f *testing.F) {
-	for _, s := range []string{"api.example.com", "API.example.com.:443", "[::1]:1", "a@b.c", "\u212a.example", ":", "1.2.3.4"} {
+	for _, s := range []string{
+		"api.example.com", "API.example.com.:443", "[::1]:1", "a@b.c", "\u212a.example", ":", "1.2.3.4",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {

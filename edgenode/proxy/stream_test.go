@@ -154,13 +154,14 @@ func TestStream_UploadSurvivesAnEarlyResponse(t *testing.T) {
 	t.Parallel()
 	for _, mode := range streamingModes {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, func(w http.ResponseWriter, r *http.Request) {
-				c := http.NewResponseController(w)
-				_ = c.EnableFullDuplex()
-				_ = c.Flush()
-				n, err := io.Copy(io.Discard, r.Body)
-				_, _ = fmt.Fprint(w, n, err)
-			}))
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode },
+				originServer(t, func(w http.ResponseWriter, r *http.Request) {
+					c := http.NewResponseController(w)
+					_ = c.EnableFullDuplex()
+					_ = c.Flush()
+					n, err := io.Copy(io.Discard, r.Body)
+					_, _ = fmt.Fprint(w, n, err)
+				}))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				u := startUpload(t, c, "application/octet-stream", 300_000)
 				u.send(strings.Repeat("x", 200_000))
@@ -242,7 +243,9 @@ func TestMonitoring_DoesNotWaitForInspection(t *testing.T) {
 			t.Errorf("event has response status %d, want 200", ev.ResponseStatus)
 		}
 	}
-	eventually(t, "all memory is released", func() bool { return strings.Contains(e.scrape(), "edgefleet_waf_reserved_bytes 0") })
+	eventually(t, "all memory is released", func() bool {
+		return strings.Contains(e.scrape(), "edgefleet_waf_reserved_bytes 0")
+	})
 }
 
 func TestMonitoring_ReportsAnAttackInAnOpenStreamOnce(t *testing.T) {
@@ -267,7 +270,8 @@ func TestMonitoring_InspectsTheBodyIfTheOriginIsUnavailable(t *testing.T) {
 	down := endpoint(t, "http", l.Addr())
 	_ = l.Close()
 	e := withEngine(t, fleet.ModeMonitoring, down, nil)
-	a := do(t, e.client(false), http.MethodPost, "https://"+hostName+"/", strings.NewReader("id="+sqlInjection), "Content-Type", "application/x-www-form-urlencoded")
+	a := do(t, e.client(false), http.MethodPost, "https://"+hostName+"/", strings.NewReader("id="+sqlInjection),
+		"Content-Type", "application/x-www-form-urlencoded")
 	if got := e.events.list(); a.StatusCode != http.StatusBadGateway || len(got) != 1 {
 		t.Errorf("got status %d and %d events, want 502 and 1", a.StatusCode, len(got))
 	}
@@ -275,9 +279,12 @@ func TestMonitoring_InspectsTheBodyIfTheOriginIsUnavailable(t *testing.T) {
 
 func TestMonitoring_OriginDecidesAboutContinue(t *testing.T) {
 	t.Parallel()
-	e := newKeywordEdge(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+	e := newKeywordEdge(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+	})
 	conn := e.dial()
-	_, _ = fmt.Fprintf(conn, "PUT /?attack HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n", hostName)
+	_, _ = fmt.Fprintf(conn, "PUT /?attack HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n",
+		hostName)
 	if line, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(line, "401") {
 		t.Errorf("got %q, %v; want 401 without a preceding 100", line, err)
 	}
@@ -295,10 +302,13 @@ func (f contextInspector) Inspect(ctx context.Context, in waf.Input) waf.Decisio
 func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct{ contentType, first, second string }{
-		"form":      {"application/x-www-form-urlencoded", "page=2&text=<scr", "ipt>alert(1)</script>"},
-		"JSON":      {"application/json", `{"page":2,"text":"<scr`, `ipt>alert(1)</script>"}`},
-		"XML":       {"application/xml", `<r><q>1' O`, `R '1'='1' -- </q></r>`},
-		"multipart": {"multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=\"q\"\r\n\r\n<scr", "ipt>alert(1)</script>\r\n--b--\r\n"},
+		"form": {"application/x-www-form-urlencoded", "page=2&text=<scr", "ipt>alert(1)</script>"},
+		"JSON": {"application/json", `{"page":2,"text":"<scr`, `ipt>alert(1)</script>"}`},
+		"XML":  {"application/xml", `<r><q>1' O`, `R '1'='1' -- </q></r>`},
+		"multipart": {
+			"multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=\"q\"\r\n\r\n<scr",
+			"ipt>alert(1)</script>\r\n--b--\r\n",
+		},
 	} {
 		for _, length := range []int64{-1, int64(len(tc.first + tc.second))} {
 			t.Run(fmt.Sprintf("%s/length %d", name, length), func(t *testing.T) {
@@ -321,7 +331,8 @@ func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 					t.Errorf("got status %d, want 403", got)
 				}
 				if got := origin.received.String(); !strings.HasPrefix(tc.first, got) || origin.complete.Load() != 0 {
-					t.Errorf("origin received %q in %d complete requests, want at most %q and none", got, origin.complete.Load(), tc.first)
+					t.Errorf("origin received %q in %d complete requests, want at most %q and none", got,
+						origin.complete.Load(), tc.first)
 				}
 				if got := e.events.list(); len(got) == 0 || got[0].Status != fleet.Blocked {
 					t.Errorf("got events %+v, want a blocked attack", got)
@@ -404,8 +415,9 @@ func TestBlock_InspectsTrailers(t *testing.T) {
 	var origin collector
 	e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), nil)
 	conn := e.dial()
-	_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nUser-Agent: test\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n"+
-		"2\r\nhi\r\n0\r\nX-Note: <script>alert(1)</script>\r\n\r\n", hostName)
+	_, _ = fmt.Fprintf(conn,
+		"POST / HTTP/1.1\r\nHost: %s\r\nUser-Agent: test\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n"+
+			"2\r\nhi\r\n0\r\nX-Note: <script>alert(1)</script>\r\n\r\n", hostName)
 	if line, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(line, "403") || origin.complete.Load() != 0 {
 		t.Errorf("got %q, %v; want 403", line, err)
 	}
@@ -425,7 +437,8 @@ func TestBlock_RejectedStreamsDoNotEjectTheOrigin(t *testing.T) {
 		}
 		eventually(t, "the origin sees an error", func() bool { return origin.failed.Load() == i+1 })
 	}
-	if got := e.scrape(); strings.Contains(got, "origin_errors_total{") || !strings.Contains(got, "edgefleet_proxy_ejected_origins 0") {
+	if got := e.scrape(); strings.Contains(got, "origin_errors_total{") ||
+		!strings.Contains(got, "edgefleet_proxy_ejected_origins 0") {
 		t.Errorf("the origin was blamed:\n%s", got)
 	}
 }
@@ -489,7 +502,8 @@ func TestStream_EarlyResponseSurvivesAReset(t *testing.T) {
 	})
 	c := e.client(true)
 	for i := range 40 {
-		if a := do(t, c, http.MethodPut, "https://"+hostName+"/", io.LimitReader(&endless{}, 64<<20)); a.StatusCode != http.StatusUnauthorized || a.body != "no" {
+		if a := do(t, c, http.MethodPut, "https://"+hostName+"/",
+			io.LimitReader(&endless{}, 64<<20)); a.StatusCode != http.StatusUnauthorized || a.body != "no" {
 			t.Fatalf("request %d: got %d %q, want the origin's 401", i, a.StatusCode, a.body)
 		}
 	}

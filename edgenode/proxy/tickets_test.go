@@ -67,7 +67,8 @@ func newResumingClient(t *testing.T, version uint16) *resumingClient {
 func (v *resumingClient) resumes(e *edge, serverName string) bool {
 	v.t.Helper()
 	conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ //nolint:noctx // loopback
-		ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: v.cache, MaxVersion: v.version, NextProtos: []string{"http/1.1"},
+		ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: v.cache, MaxVersion: v.version,
+		NextProtos: []string{"http/1.1"},
 	})
 	if err != nil {
 		v.t.Fatal(err)

@@ -41,20 +41,26 @@ func TestHandshake_VersionsAndCiphers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if state.Version != tls.VersionTLS13 || state.CurveID != tls.X25519MLKEM768 || state.NegotiatedProtocol != "h2" {
-		t.Errorf("version %x, curve %v, protocol %q; want TLS 1.3, X25519MLKEM768, h2", state.Version, state.CurveID, state.NegotiatedProtocol)
+		t.Errorf("version %x, curve %v, protocol %q; want TLS 1.3, X25519MLKEM768, h2", state.Version, state.CurveID,
+			state.NegotiatedProtocol)
 	}
 	for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
 		if len(suite.SupportedVersions) == 1 && suite.SupportedVersions[0] == tls.VersionTLS13 {
 			continue
 		}
 		// The certificate is ECDSA, so RSA suites always fail.
-		want := strings.HasPrefix(suite.Name, "TLS_ECDHE_ECDSA_") && (strings.Contains(suite.Name, "_GCM_") || strings.Contains(suite.Name, "CHACHA20"))
-		_, err := handshake(e, &tls.Config{ServerName: hostName, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{suite.ID}})
+		want := strings.HasPrefix(suite.Name, "TLS_ECDHE_ECDSA_") && (strings.Contains(suite.Name, "_GCM_") ||
+			strings.Contains(suite.Name, "CHACHA20"))
+		_, err := handshake(e, &tls.Config{
+			ServerName: hostName, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{suite.ID},
+		})
 		if (err == nil) != want {
 			t.Errorf("TLS 1.2 with %s: %v; want success %v", suite.Name, err, want)
 		}
 	}
-	if _, err := handshake(e, &tls.Config{ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}); err == nil {
+	if _, err := handshake(e, &tls.Config{
+		ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11,
+	}); err == nil {
 		t.Error("TLS 1.1 was accepted")
 	}
 }
@@ -81,7 +87,9 @@ func TestHandshake_RejectsUnknownName(t *testing.T) {
 func TestHandshake_UnknownNameSkipsKeyExchange(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		_, err := handshake(e, &tls.Config{ServerName: "nobody.example.com", MaxVersion: version, CurvePreferences: []tls.CurveID{tls.CurveP521}})
+		_, err := handshake(e, &tls.Config{
+			ServerName: "nobody.example.com", MaxVersion: version, CurvePreferences: []tls.CurveID{tls.CurveP521},
+		})
 		if err == nil || !strings.Contains(err.Error(), "unrecognized name") {
 			t.Errorf("%s: got %v, want the alert unrecognized_name", tls.VersionName(version), err)
 		}
@@ -163,7 +171,8 @@ func TestTickets_BoundToServerName(t *testing.T) {
 			connect := func(serverName string) bool {
 				t.Helper()
 				conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ //nolint:noctx // loopback
-					ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"},
+					ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: cache, MaxVersion: version,
+					NextProtos: []string{"http/1.1"},
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -188,7 +197,9 @@ func TestTickets_BoundToServerName(t *testing.T) {
 			// The server must reject the session of a removed name without relying on the client's checks.
 			connect(hostName)
 			e.certificates.Replace([]sni.Entry{{Name: otherName, Certificate: testCA().issue(t, otherName)}})
-			_, err := handshake(e, &tls.Config{ServerName: hostName, ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"}})
+			_, err := handshake(e, &tls.Config{
+				ServerName: hostName, ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"},
+			})
 			if err == nil {
 				t.Error("a session resumed for a name that is no longer served")
 			}
@@ -279,7 +290,8 @@ func TestHandshake_FragmentedClientHello(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := tls.Client(&rewritingConn{Conn: e.dialTCP(), send: send}, &tls.Config{ServerName: hostName, RootCAs: testCA().pool()})
+			c := tls.Client(&rewritingConn{Conn: e.dialTCP(), send: send},
+				&tls.Config{ServerName: hostName, RootCAs: testCA().pool()})
 			if err := c.HandshakeContext(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -293,7 +305,8 @@ func TestHandshake_FragmentedClientHello(t *testing.T) {
 
 // The edge must close a connection with an incomplete ClientHello long before the test's deadline.
 func TestHandshake_IncompleteClientHello(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.HeaderTimeout = 300 * time.Millisecond }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.HeaderTimeout = 300 * time.Millisecond },
+		originServer(t, hello))
 	huge := []byte{1, 0xff, 0xff, 0xff, 3, 3} // a ClientHello of 16 MB
 	for name, tc := range map[string]struct {
 		first []byte
@@ -304,7 +317,9 @@ func TestHandshake_IncompleteClientHello(t *testing.T) {
 		"half a record":            {[]byte{22, 3, 1, 1, 0, 1, 0}, nil},
 		"one byte at a time":       {[]byte{22, 3, 1, 0x40, 0}, []byte{1}},
 		"endless one-byte records": {[]byte{22, 3, 1, 0, 4, 1, 0, 0xff, 0xff}, []byte{22, 3, 1, 0, 1, 0}},
-		"oversized ClientHello":    {append([]byte{22, 3, 1, 0, 6}, huge...), append([]byte{22, 3, 1, 0x40, 0}, make([]byte, 1<<14)...)},
+		"oversized ClientHello": {
+			append([]byte{22, 3, 1, 0, 6}, huge...), append([]byte{22, 3, 1, 0x40, 0}, make([]byte, 1<<14)...),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := e.dialTCP()
@@ -358,20 +373,23 @@ func TestHandshake_UnknownNameFlood(t *testing.T) {
 		}
 	}
 	eventually(t, "the failures are counted under one label", func() bool {
-		return strings.Contains(e.scrape(), fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, n))
+		return strings.Contains(e.scrape(),
+			fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, n))
 	})
 	if strings.Contains(e.scrape(), "flood-") || strings.Contains(e.logs.String(), "flood-") {
 		t.Error("a client-chosen name appears in a metric or log")
 	}
 	if len(e.events.list()) != 0 || lookups.Load() != 0 || e.certificates.Len() != before {
-		t.Errorf("got %d events, %d lookups and %d certificates, want no side effects", len(e.events.list()), lookups.Load(), e.certificates.Len())
+		t.Errorf("got %d events, %d lookups and %d certificates, want no side effects", len(e.events.list()),
+			lookups.Load(), e.certificates.Len())
 	}
 }
 
 // withoutCertificates starts an edge with two additional hosts that have no certificate: a name and a wildcard.
 func withoutCertificates(t *testing.T, notifications *atomic.Int64) *edge {
 	t.Helper()
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnMissingCertificate = func() { notifications.Add(1) } }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnMissingCertificate = func() { notifications.Add(1) } },
+		originServer(t, hello))
 	s := *e.snapshot.Load()
 	hosts := maps.Clone(s.Hosts)
 	for _, name := range []fleet.HostName{"new.example.com", "*.wild.example.com"} {
@@ -393,13 +411,17 @@ func TestMissingCertificates_ReportsHostOnce(t *testing.T) {
 			t.Fatalf("%s was served", name)
 		}
 	}
-	for _, name := range []string{"new.example.com", "NEW.example.com", "new.example.com", "a.wild.example.com", "b.wild.example.com", "a.b.wild.example.com", "wild.example.com", "x.example.net"} {
+	for _, name := range []string{
+		"new.example.com", "NEW.example.com", "new.example.com", "a.wild.example.com", "b.wild.example.com",
+		"a.b.wild.example.com", "wild.example.com", "x.example.net",
+	} {
 		failHandshake(name)
 	}
 	if _, err := handshake(e, &tls.Config{ServerName: hostName, RootCAs: testCA().pool()}); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := e.proxy.MissingCertificates(), []fleet.HostName{"*.wild.example.com", "new.example.com"}; !slices.Equal(got, want) {
+	if got, want := e.proxy.MissingCertificates(),
+		[]fleet.HostName{"*.wild.example.com", "new.example.com"}; !slices.Equal(got, want) {
 		t.Errorf("reported %q, want %q", got, want)
 	}
 	if n := notifications.Load(); n != 1 {
@@ -424,7 +446,8 @@ func TestMissingCertificates_IgnoresUnknownNames(t *testing.T) {
 		}
 	}
 	eventually(t, "the failures are counted", func() bool {
-		return strings.Contains(e.scrape(), fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, 2*n))
+		return strings.Contains(e.scrape(),
+			fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, 2*n))
 	})
 	if got := e.proxy.MissingCertificates(); len(got) != 0 || notifications.Load() != 0 {
 		t.Errorf("got %d notifications for %q, want none", notifications.Load(), got)
@@ -438,7 +461,8 @@ func TestMissingCertificates_IgnoresUnknownNames(t *testing.T) {
 			t.Fatal("an unknown name was served")
 		}
 	}
-	if got := e.proxy.MissingCertificates(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) || notifications.Load() != 1 {
+	if got := e.proxy.MissingCertificates(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) ||
+		notifications.Load() != 1 {
 		t.Errorf("got %d notifications for %q, want one for the wildcard", notifications.Load(), got)
 	}
 }

@@ -42,7 +42,8 @@ func switchToAnything(w http.ResponseWriter, r *http.Request) {
 func requestUpgrade(t *testing.T, e *edge, upgrade, body, early string) (conn io.ReadWriter, switchedTo string) {
 	t.Helper()
 	c := e.dial()
-	_, _ = fmt.Fprintf(c, "POST /ts2021 HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\nContent-Length: %d\r\n\r\n%s%s",
+	_, _ = fmt.Fprintf(c,
+		"POST /ts2021 HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\nContent-Length: %d\r\n\r\n%s%s",
 		hostName, upgrade, len(body), body, early)
 	r := bufio.NewReader(c)
 	res, err := http.ReadResponse(r, nil)
@@ -88,7 +89,9 @@ func TestUpgrade_Allowlist(t *testing.T) {
 // it without a WebSocket close frame.
 func TestUpgrade_Tunnel(t *testing.T) {
 	for _, mode := range []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring, fleet.ModeBlock} {
-		for name, origin := range map[string]fleet.Endpoint{"http": originServer(t, switchToAnything), "https": tlsOrigin(t, switchToAnything, hostName)} {
+		for name, origin := range map[string]fleet.Endpoint{
+			"http": originServer(t, switchToAnything), "https": tlsOrigin(t, switchToAnything, hostName),
+		} {
 			t.Run(string(mode)+"/"+name, func(t *testing.T) {
 				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 					o.Limits.Drain, h.Mode, h.Forwarding.UpgradeProtocols = 2*o.Limits.Linger, mode, []string{"tcp"}
@@ -129,7 +132,9 @@ func socketServer(t *testing.T, serve func(c net.Conn, rw *bufio.ReadWriter)) ht
 			return
 		}
 		defer func() { _ = c.Close() }()
-		_, _ = fmt.Fprintf(rw, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n", base64.StdEncoding.EncodeToString(sum[:]))
+		_, _ = fmt.Fprintf(rw,
+			"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n",
+			base64.StdEncoding.EncodeToString(sum[:]))
 		_ = rw.Flush()
 		serve(c, rw)
 	}
@@ -142,7 +147,9 @@ func echoFrames(c net.Conn, rw *bufio.ReadWriter) { _, _ = io.Copy(c, rw) }
 func openSocket(t *testing.T, e *edge, target string) (io.Writer, *bufio.Reader, int, http.Header) {
 	t.Helper()
 	conn := e.dial()
-	_, _ = fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n", target, hostName)
+	_, _ = fmt.Fprintf(conn,
+		"GET %s HTTP/1.1\r\nHost: %s\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n",
+		target, hostName)
 	r := bufio.NewReader(conn)
 	res, err := http.ReadResponse(r, nil)
 	if err != nil {
@@ -181,7 +188,8 @@ func TestWebSocket_Forwarded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, nil, origin)
 			w, r, status, header := openSocket(t, e, "/chat")
-			if status != 101 || header.Get("Sec-Websocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || !requestID.MatchString(header.Get("X-Request-Id")) {
+			if status != 101 || header.Get("Sec-Websocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" ||
+				!requestID.MatchString(header.Get("X-Request-Id")) {
 				t.Fatalf("got %d %v, want a valid 101", status, header)
 			}
 			for _, size := range []int{0, 5, 200, 70_000} {
@@ -207,7 +215,10 @@ func TestWebSocket_Forwarded(t *testing.T) {
 func TestWebSocket_HandshakeIsInspected(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
-			return waf.Decision{Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"), Events: []fleet.Event{{Type: "sqli"}}}
+			return waf.Decision{
+				Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"),
+				Events: []fleet.Event{{Type: "sqli"}},
+			}
 		})
 	}, originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		r.Header.Set("Upgrade", "websocket")

@@ -53,7 +53,8 @@ func (j Journal) WithState(state fleet.SupervisorState, reason string, now time.
 
 // IsPatching reports whether a patch plan is in progress. Patching continues across reboots and supervisor restarts.
 func (j Journal) IsPatching() bool {
-	return j.Assignment.Kind == fleet.ReleaseOSPatch && (j.State == fleet.SupervisorSwitching || j.State == fleet.SupervisorProbation)
+	return j.Assignment.Kind == fleet.ReleaseOSPatch && (j.State == fleet.SupervisorSwitching ||
+		j.State == fleet.SupervisorProbation)
 }
 
 // AfterRecovery returns j as of a supervisor start. A release that had not passed probation is rolled back, because it
@@ -62,7 +63,9 @@ func (j Journal) AfterRecovery(now time.Time) Journal {
 	if j.IsPatching() || j.State != fleet.SupervisorSwitching && j.State != fleet.SupervisorProbation {
 		return j
 	}
-	return j.WithState(fleet.SupervisorReverted, fmt.Sprintf("the node or its supervisor stopped while release %s was in state %s", j.Assignment.Release, j.State), now)
+	return j.WithState(fleet.SupervisorReverted,
+		fmt.Sprintf("the node or its supervisor stopped while release %s was in state %s",
+			j.Assignment.Release, j.State), now)
 }
 
 // AfterRestart returns j as of the start of a new supervisor process. A release whose supervisor exited before it was
@@ -105,6 +108,9 @@ func (j Journal) RolledBack(reason string, now time.Time) Journal {
 
 // needs reports whether the node may still need a release.
 func (j Journal) needs(version string) bool {
-	inProgress := []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorStaged, fleet.SupervisorSwitching, fleet.SupervisorProbation}
-	return version == j.Release || version == j.Previous || version == j.Assignment.Release && slices.Contains(inProgress, j.State)
+	inProgress := []fleet.SupervisorState{
+		fleet.SupervisorStaging, fleet.SupervisorStaged, fleet.SupervisorSwitching, fleet.SupervisorProbation,
+	}
+	return version == j.Release || version == j.Previous ||
+		version == j.Assignment.Release && slices.Contains(inProgress, j.State)
 }

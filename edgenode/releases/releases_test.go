@@ -117,11 +117,26 @@ func TestOpen_RecoversAtEveryStep(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, "1.1.0", "1.0.0", fleet.SupervisorStaging, part + " 1.0.0 1.1.0"},
-		{"fetched", func(h *testNode) { h.download("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0 1.2.0"},
-		{"staged", func(h *testNode) { h.setState(fleet.SupervisorStaged) }, "1.1.0", "1.0.0", fleet.SupervisorStaged, "1.0.0 1.1.0 1.2.0"},
-		{"switching", func(h *testNode) { h.setState(fleet.SupervisorSwitching) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
-		{"on probation", func(h *testNode) { h.setState(fleet.SupervisorProbation) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
-		{"committed", func(h *testNode) { h.setState(fleet.SupervisorCommitted) }, "1.2.0", "1.1.0", fleet.SupervisorCommitted, "1.1.0 1.2.0"},
+		{
+			"fetched", func(h *testNode) { h.download("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging,
+			"1.0.0 1.1.0 1.2.0",
+		},
+		{
+			"staged", func(h *testNode) { h.setState(fleet.SupervisorStaged) }, "1.1.0", "1.0.0",
+			fleet.SupervisorStaged, "1.0.0 1.1.0 1.2.0",
+		},
+		{
+			"switching", func(h *testNode) { h.setState(fleet.SupervisorSwitching) }, "1.1.0", "1.0.0",
+			fleet.SupervisorReverted, "1.0.0 1.1.0",
+		},
+		{
+			"on probation", func(h *testNode) { h.setState(fleet.SupervisorProbation) }, "1.1.0", "1.0.0",
+			fleet.SupervisorReverted, "1.0.0 1.1.0",
+		},
+		{
+			"committed", func(h *testNode) { h.setState(fleet.SupervisorCommitted) }, "1.2.0", "1.1.0",
+			fleet.SupervisorCommitted, "1.1.0 1.2.0",
+		},
 	}
 	for last, cut := range steps {
 		t.Run(cut.name, func(t *testing.T) {
@@ -133,7 +148,8 @@ func TestOpen_RecoversAtEveryStep(t *testing.T) {
 			}
 			h.boot()
 			j := h.disk.Journal()
-			if got, want := []string{j.Release, j.Previous, string(j.State)}, []string{cut.release, cut.previous, string(cut.state)}; !cmp.Equal(got, want) {
+			if got, want := []string{j.Release, j.Previous, string(j.State)},
+				[]string{cut.release, cut.previous, string(cut.state)}; !cmp.Equal(got, want) {
 				t.Errorf("after restart: %v, want %v", got, want)
 			}
 			if _, err := h.disk.Binary(j.Release, releases.Worker); err != nil {
@@ -166,7 +182,8 @@ func TestJournal_CrashLoopRollsBack(t *testing.T) {
 	}
 	crash(h, 12*time.Minute)
 	crash(h, 13*time.Minute)
-	if j := h.disk.Journal(); j.Release != "1.0.0" || j.State != fleet.SupervisorReverted || !strings.Contains(j.Reason, "1.1.0") {
+	if j := h.disk.Journal(); j.Release != "1.0.0" || j.State != fleet.SupervisorReverted ||
+		!strings.Contains(j.Reason, "1.1.0") {
 		t.Fatalf("after the third crash: %+v", j)
 	}
 	for range 4 { // the installed binary is the final fallback
@@ -216,7 +233,9 @@ func TestOpen_CorruptJournal(t *testing.T) {
 
 func TestJournal_SupervisorExitRollsBackOnlyNewRelease(t *testing.T) {
 	for taken, want := range map[string]string{"1.2.0": "1.1.0", "1.0.0": "1.0.0"} {
-		j := releases.Journal{Release: "1.1.0", Previous: "1.0.0", Assignment: fleet.Assignment{Release: taken}}.WithState(fleet.SupervisorCommitted, "", time.Now())
+		j := releases.Journal{
+			Release: "1.1.0", Previous: "1.0.0", Assignment: fleet.Assignment{Release: taken},
+		}.WithState(fleet.SupervisorCommitted, "", time.Now())
 		if got := j.AfterRestart(time.Now()).Release; got != taken {
 			t.Errorf("restart before the supervisor of %s was tried: release = %s", taken, got)
 		}

@@ -32,7 +32,8 @@ func (t *transfer) done() bool { return t.size >= 0 && int64(len(t.data)) == t.s
 // expect records the size that a member reported.
 func (t *transfer) expect(size int64) error {
 	if size > fleet.MaxBundleBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", t.digest.Short(), size, fleet.MaxBundleBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", t.digest.Short(),
+			size, fleet.MaxBundleBytes)
 	}
 	if size < 0 || t.size >= 0 && size != t.size {
 		t.reset()

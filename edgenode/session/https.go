@@ -75,7 +75,8 @@ func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) 
 		return fleet.ManifestSet{}, fmt.Errorf("poll over HTTPS: %w", err)
 	}
 	if res.StatusCode != http.StatusOK || len(b) > maxManifestSetBytes {
-		return fleet.ManifestSet{}, fmt.Errorf("%w: poll over HTTPS: %s returned %s with %d bytes", fleet.ErrUnavailable, address, res.Status, len(b))
+		return fleet.ManifestSet{}, fmt.Errorf("%w: poll over HTTPS: %s returned %s with %d bytes",
+			fleet.ErrUnavailable, address, res.Status, len(b))
 	}
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(b, &set); err != nil {

@@ -133,7 +133,9 @@ func (s *Session) apply(ctx context.Context, set fleet.ManifestSet) bool {
 	}
 	before := s.options.Store.Reports()
 	results := s.options.Store.Apply(ctx, set, s.fetch)
-	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.ManifestReport) bool { return !slices.Contains(before, r) && s.isUrgent(r) }) {
+	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.ManifestReport) bool {
+		return !slices.Contains(before, r) && s.isUrgent(r)
+	}) {
 		trigger(s.ackNow)
 	}
 	return len(results) >= len(set.Manifests)
@@ -143,7 +145,8 @@ func (s *Session) apply(ctx context.Context, set fleet.ManifestSet) bool {
 // a fleet too large for every node to acknowledge each rule or list change immediately. Only receipts are delayed by
 // this, because canaries are queried directly.
 func (s *Session) isUrgent(r fleet.ManifestReport) bool {
-	return s.options.HeartbeatInterval <= defaultHeartbeatInterval || r.Reason != "" || r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists
+	return s.options.HeartbeatInterval <= defaultHeartbeatInterval || r.Reason != "" ||
+		r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists
 }
 
 // sendHeartbeats sends a report at every interval and on demand. Failed reports are not retried. While the bus is down,
@@ -167,7 +170,9 @@ func (s *Session) sendHeartbeats(ctx context.Context) {
 			return
 		}
 		r := s.report()
-		r.Manifests, reported = slices.DeleteFunc(slices.Clone(r.Manifests), func(h fleet.ManifestReport) bool { return slices.Contains(reported, h) }), r.Manifests
+		r.Manifests, reported = slices.DeleteFunc(slices.Clone(r.Manifests), func(h fleet.ManifestReport) bool {
+			return slices.Contains(reported, h)
+		}), r.Manifests
 		body, err := json.Marshal(r)
 		if err == nil {
 			err = s.bus.Publish(s.options.Node.ReportSubject(), body)
@@ -202,10 +207,13 @@ func (s *Session) sendUsage(ctx context.Context) {
 
 func (s *Session) report() fleet.Report {
 	return fleet.Report{
-		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: buildinfo.Version, Format: fleet.BundleFormat,
+		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(),
+		Software: buildinfo.Version, Format: fleet.BundleFormat,
 		Serving: s.options.Serving(), Manifests: s.options.Store.Reports(), Counters: s.counters(),
-		MissingCertificates: s.options.MissingCertificates(), EjectedOrigins: s.options.EjectedOrigins(), Rejected: s.options.Rejected(), Spooled: s.options.Spooled(),
-		Supervisor: s.options.SupervisorReport(), HealthMetrics: s.options.HealthMetrics(), Uninspected: s.options.Uninspected(),
+		MissingCertificates: s.options.MissingCertificates(), EjectedOrigins: s.options.EjectedOrigins(),
+		Rejected: s.options.Rejected(), Spooled: s.options.Spooled(),
+		Supervisor: s.options.SupervisorReport(), HealthMetrics: s.options.HealthMetrics(),
+		Uninspected: s.options.Uninspected(),
 	}
 }
 

@@ -111,7 +111,10 @@ func (s *fakeStore) Apply(_ context.Context, set fleet.ManifestSet, _ state.Fetc
 		return nil
 	}
 	s.applied++
-	s.reports = []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Manifests))}}, {Kind: fleet.ManifestCerts}}
+	s.reports = []fleet.ManifestReport{
+		{Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Manifests))}},
+		{Kind: fleet.ManifestCerts},
+	}
 	if s.next != nil {
 		s.reports = []fleet.ManifestReport{*s.next}
 	}
@@ -125,12 +128,17 @@ func (s *fakeStore) Reports() []fleet.ManifestReport {
 }
 
 // inBubble runs a session on a fake bus in a synctest bubble.
-func inBubble(t *testing.T, change func(*session.Options), test func(t *testing.T, s *session.Session, b *fakeBus, st *fakeStore)) {
+func inBubble(
+	t *testing.T, change func(*session.Options), test func(t *testing.T, s *session.Session, b *fakeBus, st *fakeStore),
+) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		bus, store := newFakeBus(), &fakeStore{}
-		o := session.Options{Node: node, Group: group, Cluster: cluster, Boot: "b1", Dir: dir, Store: store, Telemetry: observability.Discard(), Bus: bus}
+		o := session.Options{
+			Node: node, Group: group, Cluster: cluster, Boot: "b1", Dir: dir, Store: store,
+			Telemetry: observability.Discard(), Bus: bus,
+		}
 		if change != nil {
 			change(&o)
 		}
@@ -180,7 +188,8 @@ func TestSession_PollsAndReportsOnConnect(t *testing.T) {
 		synctest.Wait()
 		polls, beats := b.recorded()
 		if len(polls) != len(pollsBefore)+1 || len(beats) != len(beatsBefore)+1 {
-			t.Errorf("%d immediate polls and %d immediate reports, want 1 each", len(polls)-len(pollsBefore), len(beats)-len(beatsBefore))
+			t.Errorf("%d immediate polls and %d immediate reports, want 1 each", len(polls)-len(pollsBefore),
+				len(beats)-len(beatsBefore))
 		}
 	})
 }
@@ -252,7 +261,8 @@ func TestPoll_PushesDoNotDelayRetry(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 		synctest.Wait()
-		if after, _ := b.recorded(); len(after)-len(before) < 2 || after[len(before)].Sub(before[len(before)-1]) > 3*time.Second {
+		if after, _ := b.recorded(); len(after)-len(before) < 2 ||
+			after[len(before)].Sub(before[len(before)-1]) > 3*time.Second {
 			t.Errorf("%d polls in 6 s", len(after)-len(before))
 		}
 	})
@@ -353,7 +363,10 @@ func TestHeartbeat_PaginatesCounters(t *testing.T) {
 
 func TestMembers_SurviveRestart(t *testing.T) {
 	dir := t.TempDir()
-	learned := []fleet.Endpoints{{Member: "m1", API: "https://cp1.example.net:8443", NATS: "tls://cp1.example.net:4222"}, {Member: "bad", API: "x", NATS: "/etc"}}
+	learned := []fleet.Endpoints{
+		{Member: "m1", API: "https://cp1.example.net:8443", NATS: "tls://cp1.example.net:4222"},
+		{Member: "bad", API: "x", NATS: "/etc"},
+	}
 	start := func(o *session.Options) {
 		o.Dir = dir
 		o.Members = []fleet.Endpoints{{Member: "m0", API: "cp0.example.net:8443", NATS: "cp0.example.net:4222"}}
@@ -383,7 +396,8 @@ func TestHeartbeat_AckHasOnlyChangedManifests(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		b.handlers.Message(group.ManifestSubject(), []byte(`{"manifests":[{}]}`))
 		time.Sleep(6 * time.Second)
-		if _, beats := b.recorded(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 || len(beats[2].Manifests) != 2 {
+		if _, beats := b.recorded(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 ||
+			len(beats[2].Manifests) != 2 {
 			t.Errorf("%+v", beats)
 		}
 	})
@@ -391,7 +405,10 @@ func TestHeartbeat_AckHasOnlyChangedManifests(t *testing.T) {
 
 func TestHeartbeat_DefersRuleAcksAtLongInterval(t *testing.T) {
 	rare := func(o *session.Options) { o.HeartbeatInterval = 20 * time.Second }
-	for r, want := range map[fleet.ManifestReport]int{{Kind: fleet.ManifestRuleset}: 0, {Kind: fleet.ManifestRuleset, Reason: "bad"}: 1, {Kind: fleet.ManifestKillSwitch}: 1} {
+	for r, want := range map[fleet.ManifestReport]int{
+		{Kind: fleet.ManifestRuleset}: 0, {Kind: fleet.ManifestRuleset, Reason: "bad"}: 1,
+		{Kind: fleet.ManifestKillSwitch}: 1,
+	} {
 		inBubble(t, rare, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 			_, before := b.recorded()
 			st.mu.Lock()
@@ -441,12 +458,14 @@ func TestHeartbeat_ReportsMissingCertificateOnce(t *testing.T) {
 		s.TriggerHeartbeat()
 		synctest.Wait()
 		_, beats := b.recorded()
-		if len(beats) != len(before)+1 || !slices.Equal(beats[len(before)].MissingCertificates, []fleet.HostName{"new.example.com"}) {
+		if len(beats) != len(before)+1 ||
+			!slices.Equal(beats[len(before)].MissingCertificates, []fleet.HostName{"new.example.com"}) {
 			t.Fatalf("%+v", beats[len(before):])
 		}
 		time.Sleep(time.Minute)
 		_, after := b.recorded()
-		if len(after) == len(beats) || slices.ContainsFunc(after[len(beats):], func(r fleet.Report) bool { return len(r.MissingCertificates) > 0 }) {
+		if len(after) == len(beats) ||
+			slices.ContainsFunc(after[len(beats):], func(r fleet.Report) bool { return len(r.MissingCertificates) > 0 }) {
 			t.Errorf("host was repeated in the next %d reports", len(after)-len(beats))
 		}
 	})

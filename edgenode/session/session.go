@@ -142,7 +142,8 @@ func (o Options) validate() error {
 	case o.PollInterval < 0 || o.HeartbeatInterval < 0:
 		return fleet.Invalid("interval", "intervals must not be negative")
 	}
-	return errors.Join(fleet.ValidateID("node", o.Node), fleet.ValidateID("group", o.Group), fleet.ValidateID("cluster", o.Cluster))
+	return errors.Join(fleet.ValidateID("node", o.Node), fleet.ValidateID("group", o.Group),
+		fleet.ValidateID("cluster", o.Cluster))
 }
 
 // Session is a connection to the control plane. Publish may be called concurrently with Run.

@@ -48,7 +48,9 @@ func newFixture(t *testing.T) *fixture {
 		}
 	}
 	w.source = w.identity("node", func(pub any) ([]byte, error) { return w.nodes.SignNode(cluster, node, pub, time.Now()) })
-	w.member = w.identity("member", func(pub any) ([]byte, error) { return w.members.SignMember(cluster, "m1", pub, time.Now()) })
+	w.member = w.identity("member", func(pub any) ([]byte, error) {
+		return w.members.SignMember(cluster, "m1", pub, time.Now())
+	})
 	return w
 }
 
@@ -82,7 +84,8 @@ func (w *fixture) start(change func(*session.Options), members ...fleet.Endpoint
 	w.t.Helper()
 	o := session.Options{
 		Node: node, Group: group, Cluster: cluster, Boot: "b1", Dir: w.t.TempDir(), Members: members,
-		Source: w.source, MemberRoots: w.members.Pool(), APIRoots: w.apiCA.Pool(), Store: w.store, Telemetry: observability.Discard(),
+		Source: w.source, MemberRoots: w.members.Pool(), APIRoots: w.apiCA.Pool(), Store: w.store,
+		Telemetry:    observability.Discard(),
 		PollInterval: time.Second, HeartbeatInterval: time.Second,
 	}
 	if change != nil {
@@ -135,7 +138,9 @@ func (s *fetchingStore) next(t *testing.T) result {
 }
 
 func manifestSet(d fleet.Digest) []byte {
-	b, err := json.Marshal(fleet.ManifestSet{Manifests: []fleet.SignedManifest{{Manifest: json.RawMessage("{}"), KeyID: string(d)}}})
+	b, err := json.Marshal(fleet.ManifestSet{
+		Manifests: []fleet.SignedManifest{{Manifest: json.RawMessage("{}"), KeyID: string(d)}},
+	})
 	if err != nil {
 		panic(err)
 	}
@@ -164,8 +169,12 @@ func (a *nodeAuth) Check(c server.ClientAuthentication) bool {
 	u := &server.User{Username: "x", Account: acc}
 	if n := id.Node; n != "" {
 		u.Permissions = &server.Permissions{
-			Publish:   &server.SubjectPermission{Allow: []string{n.ReportSubject(), n.PollSubject(), "blob.>", n.EventSubject()}},
-			Subscribe: &server.SubjectPermission{Allow: []string{n.ManifestSubject(), group.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
+			Publish: &server.SubjectPermission{
+				Allow: []string{n.ReportSubject(), n.PollSubject(), "blob.>", n.EventSubject()},
+			},
+			Subscribe: &server.SubjectPermission{
+				Allow: []string{n.ManifestSubject(), group.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"},
+			},
 		}
 	}
 	c.RegisterUser(u)
@@ -183,7 +192,8 @@ func (w *fixture) bus() (string, *nats.Conn) {
 	}
 	auth := &nodeAuth{account: "FLEET"}
 	o := &server.Options{
-		Host: "127.0.0.1", Port: -1, TLS: true, TLSVerify: true, TLSTimeout: 5, NoSigs: true, NoLog: true, JetStream: true, StoreDir: w.t.TempDir(),
+		Host: "127.0.0.1", Port: -1, TLS: true, TLSVerify: true, TLSTimeout: 5, NoSigs: true, NoLog: true,
+		JetStream: true, StoreDir: w.t.TempDir(),
 		TLSConfig: mtls.ServerTLS(w.member, clients, mtls.AnyOf(cluster)), CustomClientAuthentication: auth,
 		Accounts: []*server.Account{server.NewAccount("FLEET"), server.NewAccount("$SYS")}, SystemAccount: "$SYS",
 	}
@@ -201,11 +211,14 @@ func (w *fixture) bus() (string, *nats.Conn) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if err := acc.EnableJetStream(map[string]server.JetStreamAccountLimits{"": {MaxMemory: -1, MaxStore: -1, MaxStreams: -1, MaxConsumers: -1}}, nil); err != nil {
+	if err := acc.EnableJetStream(map[string]server.JetStreamAccountLimits{
+		"": {MaxMemory: -1, MaxStore: -1, MaxStreams: -1, MaxConsumers: -1},
+	}, nil); err != nil {
 		w.t.Fatal(err)
 	}
 	address := srv.Addr().String()
-	conn, err := nats.Connect("tls://"+address, nats.Secure(mtls.ClientTLS(w.member, w.members.Pool(), mtls.MemberServerName(cluster), mtls.MembersOnly(cluster))))
+	conn, err := nats.Connect("tls://"+address,
+		nats.Secure(mtls.ClientTLS(w.member, w.members.Pool(), mtls.MemberServerName(cluster), mtls.MembersOnly(cluster))))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -283,7 +296,9 @@ func TestNATS_ManifestsAcksAndReports(t *testing.T) {
 		reports <- r
 	})
 	acks := make(chan fleet.EventAck, 1)
-	w.start(func(o *session.Options) { o.OnAck = func(a fleet.EventAck) { acks <- a } }, fleet.Endpoints{Member: "m1", NATS: address})
+	w.start(func(o *session.Options) {
+		o.OnAck = func(a fleet.EventAck) { acks <- a }
+	}, fleet.Endpoints{Member: "m1", NATS: address})
 	r := <-reports // the node has subscribed and connected
 	if r.Node != node || r.Boot != "b1" || !r.Serving {
 		t.Errorf("report %+v", r)
@@ -381,7 +396,10 @@ func (w *fixture) serve(ca *mtls.CA, h http.Handler) string {
 	w.t.Helper()
 	src := w.identity("api", func(pub any) ([]byte, error) { return ca.SignServer([]string{"127.0.0.1"}, pub, time.Now()) })
 	s := httptest.NewUnstartedServer(h)
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{*src.Certificate()}, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: w.nodes.Pool()}
+	s.TLS = &tls.Config{
+		Certificates: []tls.Certificate{*src.Certificate()}, ClientAuth: tls.VerifyClientCertIfGiven,
+		ClientCAs: w.nodes.Pool(),
+	}
 	s.StartTLS()
 	w.t.Cleanup(s.Close)
 	return s.Listener.Addr().String()
@@ -425,7 +443,8 @@ func TestHTTPS_FallbackForManifestsAndBlobs(t *testing.T) {
 func TestHTTPS_FallbackForReports(t *testing.T) {
 	w := newFixture(t)
 	a := &fakeAPI{manifests: []byte("{}")}
-	w.start(func(o *session.Options) { o.PollInterval = time.Hour }, fleet.Endpoints{Member: "m1", API: w.serve(w.apiCA, a), NATS: "127.0.0.1:1"})
+	w.start(func(o *session.Options) { o.PollInterval = time.Hour },
+		fleet.Endpoints{Member: "m1", API: w.serve(w.apiCA, a), NATS: "127.0.0.1:1"})
 	eventually(t, "the API is polled", func() bool {
 		a.mu.Lock()
 		defer a.mu.Unlock()

@@ -39,7 +39,9 @@ type journal struct {
 }
 
 func newJournal(dir, boot string, lock *os.File) *journal {
-	return &journal{dir: dir, boot: boot, lock: lock, acks: map[fleet.MemberID]fleet.EventAck{}, totals: map[totalKey]uint64{}}
+	return &journal{
+		dir: dir, boot: boot, lock: lock, acks: map[fleet.MemberID]fleet.EventAck{}, totals: map[totalKey]uint64{},
+	}
 }
 
 // segment is a file of records whose sequence numbers start at first.
@@ -118,7 +120,8 @@ func (j *journal) release(seq uint64) (done []*segment, released uint64) {
 		released++
 		j.released++
 	}
-	for len(j.segments) > 0 && j.segments[0] != j.latest && j.segments[0].first+uint64(len(j.segments[0].entries))-1 <= j.released {
+	for len(j.segments) > 0 && j.segments[0] != j.latest && j.segments[0].first+
+		uint64(len(j.segments[0].entries))-1 <= j.released {
 		done = append(done, j.segments[0])
 		j.segments = j.segments[1:]
 	}

@@ -84,7 +84,9 @@ func (s *Spool) Totals() []fleet.SpoolTotal {
 			}
 		}
 		for k, n := range totals {
-			all = append(all, fleet.SpoolTotal{Boot: j.boot, Tenant: k.tenant, Day: time.Unix(k.day*daySeconds, 0).UTC().Format(time.DateOnly), Detected: n})
+			all = append(all, fleet.SpoolTotal{
+				Boot: j.boot, Tenant: k.tenant, Day: time.Unix(k.day*daySeconds, 0).UTC().Format(time.DateOnly), Detected: n,
+			})
 		}
 	}
 	slices.SortFunc(all, func(a, b fleet.SpoolTotal) int {

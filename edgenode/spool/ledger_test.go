@@ -31,7 +31,9 @@ func simulate(t *testing.T, rnd *rand.Rand) {
 	var stop func()
 	next := func() {
 		boot++
-		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) { o.MaxBytes, o.SampleAfter = 1<<20, sampleAfter })
+		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) {
+			o.MaxBytes, o.SampleAfter = 1<<20, sampleAfter
+		})
 		stop = run(t, s, p)
 	}
 	next()
@@ -53,7 +55,8 @@ func simulate(t *testing.T, rnd *rand.Rand) {
 		case 5:
 			for b := range boot {
 				name := fmt.Sprintf("b%d", b+1)
-				ack(s, fleet.MemberID(fmt.Sprintf("m%d", rnd.IntN(4))), 1+rnd.IntN(4), name, min(p.through(name), rnd.Uint64N(2000)))
+				ack(s, fleet.MemberID(fmt.Sprintf("m%d", rnd.IntN(4))), 1+rnd.IntN(4), name,
+					min(p.through(name), rnd.Uint64N(2000)))
 			}
 		case 6:
 			time.Sleep(time.Duration(rnd.IntN(20)) * time.Second)

@@ -109,7 +109,9 @@ func (s *Spool) newBatch() *recordBatch {
 	defer s.mu.Unlock()
 	j := s.own
 	return &recordBatch{
-		first: j.last + 1, used: s.size(), newSegment: j.active == nil || j.active.size-j.active.initialSize >= int64(s.segmentBytes()) && len(j.active.entries) > 0,
+		first: j.last + 1,
+		used:  s.size(), newSegment: j.active == nil || j.active.size-j.active.initialSize >= int64(s.segmentBytes()) &&
+			len(j.active.entries) > 0,
 		before: j.totals, totals: map[totalKey]uint64{},
 	}
 }

@@ -277,7 +277,8 @@ func (s *Spool) accountOf(j *journal, seq uint64, payload []byte, left leftover)
 
 // isCompleteRecord distinguishes a corrupt record from a write torn by a crash. A torn record was never spooled.
 func isCompleteRecord(b []byte) bool {
-	return len(b) >= headerBytes && string(b[:4]) == string(magic) && uint64(binary.LittleEndian.Uint32(b[4:])) <= uint64(len(b)-headerBytes)
+	return len(b) >= headerBytes && string(b[:4]) == string(magic) &&
+		uint64(binary.LittleEndian.Uint32(b[4:])) <= uint64(len(b)-headerBytes)
 }
 
 // leftover contains the aggregates that a crashed worker checkpointed but never wrote as events.
@@ -340,7 +341,8 @@ func (s *Spool) writeLeftover(j *journal, l leftover) {
 	}
 	f, err := writeSegment(segmentPath(j.dir, r.first), r.bytes)
 	if err != nil {
-		s.log().Warn("failed to write the aggregates of an earlier worker; retaining them in memory", "boot", j.boot, "err", err)
+		s.log().Warn("failed to write the aggregates of an earlier worker; retaining them in memory", "boot",
+			j.boot, "err", err)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, id := range ids {

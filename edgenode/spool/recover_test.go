@@ -55,21 +55,43 @@ func TestRecovery_SkipsCorruptRecords(t *testing.T) {
 		want    []uint64
 		corrupt uint64
 	}{
-		"torn tail":                     {func(b []byte, at []int) []byte { return b[:at[4]+30] }, []uint64{1, 2, 3, 4}, 0},
-		"torn header":                   {func(b []byte, at []int) []byte { return b[:at[4]+10] }, []uint64{1, 2, 3, 4}, 0},
-		"trailing zeros":                {func(b []byte, _ []int) []byte { return append(b, make([]byte, 4096)...) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"bit flip in payload":           {func(b []byte, at []int) []byte { b[at[2]+60] ^= 4; return b }, []uint64{1, 2, 4, 5}, 1},
-		"bit flip in length":            {func(b []byte, at []int) []byte { b[at[2]+5] ^= 0x40; return b }, []uint64{1, 2, 4, 5}, 1},
-		"bit flip in sequence number":   {func(b []byte, at []int) []byte { b[at[2]+12] ^= 0x80; return b }, []uint64{1, 2, 4, 5}, 1},
-		"bit flip in magic":             {func(b []byte, at []int) []byte { b[at[2]] ^= 1; return b }, []uint64{1, 2, 4, 5}, 1},
-		"bit flip in first record":      {func(b []byte, at []int) []byte { b[at[0]+60] ^= 4; return b }, []uint64{2, 3, 4, 5}, 1},
-		"bit flip in last record":       {func(b []byte, at []int) []byte { b[at[4]+60] ^= 4; return b }, []uint64{1, 2, 3, 4}, 1},
-		"two consecutive records lost":  {func(b []byte, at []int) []byte { clear(b[at[1]:at[3]]); return b }, []uint64{1, 4, 5}, 2},
-		"everything":                    {func(b []byte, _ []int) []byte { clear(b); return b }, nil, 0},
-		"empty file":                    {func([]byte, []int) []byte { return nil }, nil, 0},
-		"duplicate record":              {func(b []byte, at []int) []byte { return append(b, b[at[4]:]...) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"sequence number far ahead":     {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 1<<60, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 0},
-		"valid record without an event": {func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 6, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 1},
+		"torn tail":   {func(b []byte, at []int) []byte { return b[:at[4]+30] }, []uint64{1, 2, 3, 4}, 0},
+		"torn header": {func(b []byte, at []int) []byte { return b[:at[4]+10] }, []uint64{1, 2, 3, 4}, 0},
+		"trailing zeros": {
+			func(b []byte, _ []int) []byte { return append(b, make([]byte, 4096)...) }, []uint64{1, 2, 3, 4, 5}, 0,
+		},
+		"bit flip in payload": {
+			func(b []byte, at []int) []byte { b[at[2]+60] ^= 4; return b }, []uint64{1, 2, 4, 5}, 1,
+		},
+		"bit flip in length": {
+			func(b []byte, at []int) []byte { b[at[2]+5] ^= 0x40; return b }, []uint64{1, 2, 4, 5}, 1,
+		},
+		"bit flip in sequence number": {
+			func(b []byte, at []int) []byte { b[at[2]+12] ^= 0x80; return b }, []uint64{1, 2, 4, 5}, 1,
+		},
+		"bit flip in magic": {
+			func(b []byte, at []int) []byte { b[at[2]] ^= 1; return b }, []uint64{1, 2, 4, 5}, 1,
+		},
+		"bit flip in first record": {
+			func(b []byte, at []int) []byte { b[at[0]+60] ^= 4; return b }, []uint64{2, 3, 4, 5}, 1,
+		},
+		"bit flip in last record": {
+			func(b []byte, at []int) []byte { b[at[4]+60] ^= 4; return b }, []uint64{1, 2, 3, 4}, 1,
+		},
+		"two consecutive records lost": {
+			func(b []byte, at []int) []byte { clear(b[at[1]:at[3]]); return b }, []uint64{1, 4, 5}, 2,
+		},
+		"everything": {func(b []byte, _ []int) []byte { clear(b); return b }, nil, 0},
+		"empty file": {func([]byte, []int) []byte { return nil }, nil, 0},
+		"duplicate record": {
+			func(b []byte, at []int) []byte { return append(b, b[at[4]:]...) }, []uint64{1, 2, 3, 4, 5}, 0,
+		},
+		"sequence number far ahead": {
+			func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 1<<60, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 0,
+		},
+		"valid record without an event": {
+			func(b []byte, _ []int) []byte { return spool.AppendRecord(b, 6, []byte(`{}`)) }, []uint64{1, 2, 3, 4, 5}, 1,
+		},
 		"valid record from another node": {func(b []byte, at []int) []byte {
 			_, payload, _ := spool.DecodeRecord(b[at[4]:])
 			return spool.AppendRecord(b, 6, bytes.Replace(payload, []byte(`"node_id":"n1"`), []byte(`"node_id":"n2"`), 1))
@@ -291,7 +313,9 @@ func runVictim(dir, step string) {
 	if err != nil {
 		panic(err)
 	}
-	s, err := spool.OpenOn(spool.Options{Dir: filepath.Dir(dir), Node: "n1", Boot: filepath.Base(dir), MaxBytes: 64 << 20}, &spool.Disk{KillAt: int64(n)})
+	s, err := spool.OpenOn(spool.Options{
+		Dir: filepath.Dir(dir), Node: "n1", Boot: filepath.Base(dir), MaxBytes: 64 << 20,
+	}, &spool.Disk{KillAt: int64(n)})
 	if err != nil {
 		panic(err)
 	}
@@ -326,7 +350,8 @@ func TestRecovery_KillAtEveryStep(t *testing.T) {
 	synced := 0
 	for step := 1; step <= 24; step++ {
 		cmd := exec.CommandContext(t.Context(), exe)
-		cmd.Env = append(os.Environ(), victimEnv+"="+filepath.Join(dir, fmt.Sprint("b", step)), victimEnv+"_STEP="+fmt.Sprint(step))
+		cmd.Env = append(os.Environ(), victimEnv+"="+filepath.Join(dir, fmt.Sprint("b", step)),
+			victimEnv+"_STEP="+fmt.Sprint(step))
 		out, err := cmd.Output()
 		var exit *exec.ExitError
 		if !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
@@ -342,7 +367,9 @@ func TestRecovery_KillAtEveryStep(t *testing.T) {
 	}
 	s := open(t, dir, "last")
 	run(t, s, p)
-	eventually(t, "all remaining events are sent", func() bool { return uint64(len(p.ids())) == account(t, s, "acme").Spooled })
+	eventually(t, "all remaining events are sent", func() bool {
+		return uint64(len(p.ids())) == account(t, s, "acme").Spooled
+	})
 	if reported := p.accountedHits(t); reported < synced || synced == 0 {
 		t.Errorf("events account for %d hits, but %d were synced", reported, synced)
 	}
@@ -373,7 +400,9 @@ func TestWrite_FullFileSystem(t *testing.T) {
 	}
 	next, p := open(t, dir, "b2"), &bus{}
 	run(t, next, p)
-	eventually(t, "all remaining events are sent", func() bool { return uint64(len(p.ids())) == account(t, next, "acme").Spooled })
+	eventually(t, "all remaining events are sent", func() bool {
+		return uint64(len(p.ids())) == account(t, next, "acme").Spooled
+	})
 	if reported := p.accountedHits(t); reported != n {
 		t.Errorf("events account for %d hits, want %d", reported, n)
 	}

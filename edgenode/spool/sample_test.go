@@ -40,13 +40,16 @@ func TestSampling_IdenticalHits(t *testing.T) {
 		}
 		time.Sleep(61 * time.Second)
 		synctest.Wait()
-		if last := p.messages[len(p.messages)-1].Event; len(p.ids()) != 6 || last.SampledCount != 99 || last.DetectedTotal != 105 || last.Path != "/5" {
+		if last := p.messages[len(p.messages)-1].Event; len(p.ids()) != 6 || last.SampledCount != 99 ||
+			last.DetectedTotal != 105 || last.Path != "/5" {
 			t.Errorf("%d events, the last %+v", len(p.ids()), last)
 		}
 		for name, change := range map[string]func(*fleet.Event){
 			"type": func(e *fleet.Event) { e.Type = fleet.AttackXSS }, "point": func(e *fleet.Event) { e.Point = "query[q]" },
-			"host": func(e *fleet.Event) { e.Host = "shop.example.com" }, "method": func(e *fleet.Event) { e.Method = "POST" },
-			"status": func(e *fleet.Event) { e.ResponseStatus = 200 }, "client": func(e *fleet.Event) { e.ClientIP = "192.0.2.8" },
+			"host":   func(e *fleet.Event) { e.Host = "shop.example.com" },
+			"method": func(e *fleet.Event) { e.Method = "POST" },
+			"status": func(e *fleet.Event) { e.ResponseStatus = 200 },
+			"client": func(e *fleet.Event) { e.ClientIP = "192.0.2.8" },
 		} {
 			before := len(p.ids())
 			if hits(s, 7, change); len(p.ids()) != before+5 {
@@ -134,7 +137,8 @@ func TestSpool_DropsLeastSevereFirst(t *testing.T) {
 		}
 		for i, severity := range severities[1:] {
 			if full[severity] <= full[severities[i]] || full[severities[i]] == 0 {
-				t.Errorf("%s was first dropped at event %d, %s at event %d", severities[i], full[severities[i]], severity, full[severity])
+				t.Errorf("%s was first dropped at event %d, %s at event %d", severities[i], full[severities[i]],
+					severity, full[severity])
 			}
 		}
 	})

@@ -148,7 +148,10 @@ func open(o Options, fs fileSystem) (*Spool, error) {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open spool: %w", err)
 	}
-	s := &Spool{opts: o, fs: fs, queue: make(chan fleet.Event, queueLength), wake: make(chan struct{}, 1), ledger: ledger{}, aggregates: map[aggregateKey]*aggregate{}, sampler: sampler{o.SampleAfter, map[hit]period{}, maphash.MakeSeed()}}
+	s := &Spool{
+		opts: o, fs: fs, queue: make(chan fleet.Event, queueLength), wake: make(chan struct{}, 1), ledger: ledger{},
+		aggregates: map[aggregateKey]*aggregate{}, sampler: sampler{o.SampleAfter, map[hit]period{}, maphash.MakeSeed()},
+	}
 	boot, lock, err := createBootDir(o.Dir, o.Boot)
 	if err != nil {
 		return nil, fmt.Errorf("open spool: %w", err)

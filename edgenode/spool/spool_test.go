@@ -27,8 +27,11 @@ var start = time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)
 
 func event(tenant fleet.TenantID) fleet.Event {
 	return fleet.Event{
-		Time: start, Tenant: tenant, Host: "api.example.com", Type: fleet.AttackSQLi, Status: fleet.Blocked, Mode: fleet.Mode("block"),
-		Rules:  []fleet.MatchedRule{{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"}},
+		Time: start, Tenant: tenant, Host: "api.example.com", Type: fleet.AttackSQLi, Status: fleet.Blocked,
+		Mode: fleet.Mode("block"),
+		Rules: []fleet.MatchedRule{
+			{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"},
+		},
 		Method: "GET", Path: "/login", Payloads: []string{"1' OR '1'='1"}, ClientIP: "192.0.2.7", ResponseStatus: 403,
 	}
 }

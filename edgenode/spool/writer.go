@@ -191,7 +191,8 @@ func (s *Spool) persist(ctx context.Context, r *recordBatch) error {
 		s.markUnwritten(r)
 		if !s.diskFailing {
 			s.diskFailing = true
-			s.log().ErrorContext(ctx, "failed to write to the spool; dropping attack events until the disk recovers", "dir", s.own.dir, "err", err)
+			s.log().ErrorContext(ctx, "failed to write to the spool; dropping attack events until the disk recovers",
+				"dir", s.own.dir, "err", err)
 		}
 		return err
 	}

@@ -54,13 +54,16 @@ func (s *Store) Apply(ctx context.Context, set fleet.ManifestSet, fetch Fetch) [
 		switch {
 		case errors.Is(err, fleet.ErrStale):
 			// Reordered messages are normal. Respond with a NACK but do not change the stored report.
-			reports = append(reports, fleet.ManifestReport{Kind: v.manifest.Kind, Version: v.manifest.Version, Root: v.manifest.Root, Reason: reasonOf(err)})
+			reports = append(reports, fleet.ManifestReport{
+				Kind: v.manifest.Kind, Version: v.manifest.Version, Root: v.manifest.Root, Reason: reasonOf(err),
+			})
 			continue
 		case err == nil:
 			err = s.applyManifest(ctx, v, keys, fetch)
 		}
 		if err != nil && isTemporary(err) {
-			log.WarnContext(ctx, "failed to load manifest; will retry", "kind", string(v.manifest.Kind), "generation", v.manifest.Version.Generation, "err", err)
+			log.WarnContext(ctx, "failed to load manifest; will retry", "kind", string(v.manifest.Kind), "generation",
+				v.manifest.Version.Generation, "err", err)
 			continue
 		}
 		reports = append(reports, s.recordOutcome(ctx, v.manifest, err))
@@ -89,7 +92,9 @@ type verifiedManifest struct {
 }
 
 // verify returns the validly signed manifests for this node in application order, and NACKs for the others.
-func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (manifests []verifiedManifest, rejected []fleet.ManifestReport) {
+func (s *Store) verify(
+	ctx context.Context, signed []fleet.SignedManifest,
+) (manifests []verifiedManifest, rejected []fleet.ManifestReport) {
 	for _, sh := range signed {
 		h, err := s.verifyCurrent(sh)
 		if err == nil {
@@ -109,7 +114,9 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (mani
 			continue
 		}
 		if t := s.current[claim.Kind]; t != nil && claim.Version.Compare(t.manifest.Version) <= 0 {
-			rejected = append(rejected, fleet.ManifestReport{Kind: claim.Kind, Version: claim.Version, Root: claim.Root, Reason: reasonOf(err)})
+			rejected = append(rejected, fleet.ManifestReport{
+				Kind: claim.Kind, Version: claim.Version, Root: claim.Root, Reason: reasonOf(err),
+			})
 			continue
 		}
 		rejected = append(rejected, s.recordOutcome(ctx, claim, err))
@@ -125,7 +132,8 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (mani
 
 // recordOutcome logs, counts and reports the outcome of a manifest. A nil err means that it was applied.
 func (s *Store) recordOutcome(ctx context.Context, h manifest.Manifest, err error) fleet.ManifestReport {
-	log := s.options.Telemetry.Logger.With("kind", string(h.Kind), "incarnation", h.Version.Incarnation, "generation", h.Version.Generation)
+	log := s.options.Telemetry.Logger.With("kind", string(h.Kind), "incarnation", h.Version.Incarnation, "generation",
+		h.Version.Generation)
 	s.metrics.applied(ctx, h.Kind, err)
 	if err != nil {
 		log.WarnContext(ctx, "rejected manifest", "err", err)
@@ -157,7 +165,10 @@ func (s *Store) checkOrder(h manifest.Manifest) error {
 // applyManifest loads, persists and publishes a manifest. On error the served state does not change.
 func (s *Store) applyManifest(ctx context.Context, v verifiedManifest, keys keyset, fetch Fetch) error {
 	kind := v.manifest.Kind
-	l := loader{options: s.options, keys: keys, fetch: fetch, served: s.current[kind], withdrawn: s.withdrawn, trust: &s.trust, now: time.Now()}
+	l := loader{
+		options: s.options, keys: keys, fetch: fetch, served: s.current[kind], withdrawn: s.withdrawn, trust: &s.trust,
+		now: time.Now(),
+	}
 	t, err := l.load(ctx, v.signed, v.manifest)
 	if kind == fleet.ManifestManaged {
 		err = errors.Join(err, s.storeTrust(err != nil))
@@ -254,10 +265,12 @@ func (s *Store) blobSource(blobs [][]byte, fetch Fetch) Fetch {
 			}
 		}
 		if len(b) > fleet.MaxBundleBytes {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", d.Short(), len(b), fleet.MaxBundleBytes)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", d.Short(),
+				len(b), fleet.MaxBundleBytes)
 		}
 		if got := fleet.DigestOf(b); got != d {
-			return nil, fleet.NewError(fleet.ErrCorrupt, "blob", "expected blob %s, received digest %s", d.Short(), got.Short())
+			return nil, fleet.NewError(fleet.ErrCorrupt, "blob", "expected blob %s, received digest %s",
+				d.Short(), got.Short())
 		}
 		if err := s.disk.putBlob(d, b); err != nil {
 			return nil, diskError{err}

@@ -88,7 +88,8 @@ func (s *Store) canaries(before *Snapshot) map[fleet.HostName]*Canary {
 	}
 	canaries := map[fleet.HostName]*Canary{}
 	for tenant, p := range config.tenants {
-		changed := !s.published[fleet.ManifestConfig].hasBundle(tenant, p.digest) || ruleset != nil && !s.published[fleet.ManifestRuleset].hasBundle(tenant, ruleset.tenants[tenant].digest)
+		changed := !s.published[fleet.ManifestConfig].hasBundle(tenant, p.digest) ||
+			ruleset != nil && !s.published[fleet.ManifestRuleset].hasBundle(tenant, ruleset.tenants[tenant].digest)
 		for _, h := range p.hosts {
 			t := before.Canaries[h.Name]
 			if old := before.Hosts[h.Name]; changed && old != nil {

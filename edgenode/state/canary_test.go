@@ -33,12 +33,15 @@ func TestCanary_Baseline(t *testing.T) {
 
 	monitoring := hosts("acme", host)
 	monitoring.Hosts[0].Mode = fleet.ModeMonitoring
-	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 3, oneTenant(ruleset("all")))), c.forNode(c.manifest(fleet.ManifestConfig, 2, oneTenant(monitoring))))
+	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 3, oneTenant(ruleset("all")))),
+		c.forNode(c.manifest(fleet.ManifestConfig, 2, oneTenant(monitoring))))
 	first := e.Snapshot().Canaries[host]
 	if first == nil || first.Before != good {
 		t.Fatal("rules and hosts changed together: wrong baseline")
 	}
-	c.apply(e, nil, c.forNode(c.manifest(fleet.ManifestRuleset, 5, map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
+	c.apply(e, nil,
+		c.forNode(c.manifest(fleet.ManifestRuleset, 5,
+			map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
 	if e.Snapshot().Canaries[host] != first {
 		t.Error("another tenant's change restarted the canary")
 	}
@@ -66,7 +69,8 @@ func TestCanary_Baseline(t *testing.T) {
 	if third.LockedOut() != 0 || third.ShouldCompare(netip.MustParseAddr("192.0.2.1")) {
 		t.Error("lockout reported although a client got through")
 	}
-	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 8, oneTenant(ruleset("mended"))), c.manifest(fleet.ManifestConfig, 3, oneTenant(monitoring)))
+	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 8, oneTenant(ruleset("mended"))),
+		c.manifest(fleet.ManifestConfig, 3, oneTenant(monitoring)))
 	if e.Snapshot().Canaries != nil {
 		t.Error("canary state remains after promotion")
 	}

@@ -89,11 +89,21 @@ func decodeConfig(tenant fleet.TenantID, b []byte, o Options) (tenantBundle, err
 
 // NewHost builds a Host from a tenant's configuration. It repeats all validation instead of trusting the control plane.
 func NewHost(tenant fleet.TenantID, c fleet.HostConfig, allowed []netip.Prefix, own []netip.Addr) (*Host, error) {
-	check := fleet.Host{Name: c.Name, Tenant: tenant, Spec: fleet.HostSpec{Origins: c.Origins, Mode: c.Mode, Regions: c.Regions, TLS: c.TLS, Forwarding: c.Forwarding, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}}
+	check := fleet.Host{
+		Name:   c.Name,
+		Tenant: tenant, Spec: fleet.HostSpec{
+			Origins: c.Origins, Mode: c.Mode, Regions: c.Regions, TLS: c.TLS, Forwarding: c.Forwarding,
+			FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance,
+		},
+	}
 	if err := check.Validate(); err != nil {
 		return nil, err
 	}
-	h := &Host{Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding, Plain: c.PlainHTTP, Contested: c.Contested, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}
+	h := &Host{
+		Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding,
+		Plain: c.PlainHTTP, Contested: c.Contested, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity,
+		Instance: c.Instance,
+	}
 	if err := h.applyTLSPolicy(check.Spec); err != nil {
 		return nil, err
 	}
@@ -128,7 +138,9 @@ func decodeRuleset(tenant fleet.TenantID, b []byte, before *rules.Set) (tenantBu
 }
 
 // decodeLists builds a tenant's IP list table. It reuses unchanged parts of before, the served table.
-func decodeLists(tenant fleet.TenantID, b []byte, before *iplist.Table, fetch func(fleet.Digest) ([]byte, error)) (tenantBundle, error) {
+func decodeLists(
+	tenant fleet.TenantID, b []byte, before *iplist.Table, fetch func(fleet.Digest) ([]byte, error),
+) (tenantBundle, error) {
 	var l fleet.ListsBundle
 	if err := fleet.DecodeStrict(b, &l); err != nil {
 		return tenantBundle{}, err
@@ -147,7 +159,9 @@ func decodeLists(tenant fleet.TenantID, b []byte, before *iplist.Table, fetch fu
 
 // decodeCerts decrypts a tenant's certificates, reusing those in before. A renewal changes few of them, and decrypting
 // all would take CPU time from handshakes.
-func decodeCerts(tenant fleet.TenantID, b []byte, group fleet.GroupName, keys keyset, before map[fleet.Digest]decryptedCert) (tenantBundle, error) {
+func decodeCerts(
+	tenant fleet.TenantID, b []byte, group fleet.GroupName, keys keyset, before map[fleet.Digest]decryptedCert,
+) (tenantBundle, error) {
 	var c fleet.CertsBundle
 	if err := fleet.DecodeStrict(b, &c); err != nil {
 		return tenantBundle{}, err
@@ -161,7 +175,10 @@ func decodeCerts(tenant fleet.TenantID, b []byte, group fleet.GroupName, keys ke
 	if err := checkLimit("challenges", len(c.Challenges), fleet.MaxHostsPerTenant); err != nil {
 		return tenantBundle{}, err
 	}
-	p := tenantBundle{epochs: map[uint64]bool{}, decrypted: make(map[fleet.Digest]decryptedCert, len(c.Certificates)), validations: map[fleet.HostName]*tls.Certificate{}}
+	p := tenantBundle{
+		epochs: map[uint64]bool{}, decrypted: make(map[fleet.Digest]decryptedCert, len(c.Certificates)),
+		validations: map[fleet.HostName]*tls.Certificate{},
+	}
 	// A host has two certificates during a replacement. The table serves the last in this order.
 	slices.SortStableFunc(c.Certificates, func(a, b fleet.BundleCert) int { return cmp.Compare(a.Generation, b.Generation) })
 	for _, bc := range c.Certificates {
@@ -192,7 +209,8 @@ func decodeCerts(tenant fleet.TenantID, b []byte, group fleet.GroupName, keys ke
 			return tenantBundle{}, fmt.Errorf("challenge of %q: %w", ch.Host, err)
 		}
 		if ch.Token == "" || len(ch.Token) > maxChallengeBytes || len(ch.Response) > maxChallengeBytes {
-			return tenantBundle{}, fleet.Invalid("challenge", "challenge of %s: the token and response must be 1 to %d bytes", ch.Host, maxChallengeBytes)
+			return tenantBundle{}, fleet.Invalid("challenge",
+				"challenge of %s: the token and response must be 1 to %d bytes", ch.Host, maxChallengeBytes)
 		}
 		switch ch.Type {
 		case "":
@@ -219,12 +237,15 @@ type decryptedCert struct {
 }
 
 // decryptCertificate decrypts the private key, which stays in memory, and verifies that it matches the chain.
-func decryptCertificate(tenant fleet.TenantID, c fleet.BundleCert, group fleet.GroupName, keys keyset) (*tls.Certificate, uint64, error) {
+func decryptCertificate(
+	tenant fleet.TenantID, c fleet.BundleCert, group fleet.GroupName, keys keyset,
+) (*tls.Certificate, uint64, error) {
 	if _, err := fleet.ParseHost(string(c.Host)); err != nil {
 		return nil, 0, err
 	}
 	if len(c.Chain) > maxChainBytes {
-		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "chain", "a chain of %d bytes; the limit is %d", len(c.Chain), maxChainBytes)
+		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "chain", "a chain of %d bytes; the limit is %d",
+			len(c.Chain), maxChainBytes)
 	}
 	der, epoch, err := keys.decrypt(group, c.Key, keyring.CertKeyAAD(tenant, c.Host, c.SPKI, c.Generation))
 	if err != nil {
@@ -294,7 +315,10 @@ func Check(ctx context.Context, kind fleet.ManifestKind, b []byte) error {
 	if err := json.Unmarshal(b, &header); err != nil {
 		return fleet.Invalid("bundle", "invalid JSON: %v", err)
 	}
-	l := loader{options: Options{Telemetry: observability.Discard()}, fetch: func(context.Context, fleet.Digest) ([]byte, error) { return b, nil }}
+	l := loader{
+		options: Options{Telemetry: observability.Discard()},
+		fetch:   func(context.Context, fleet.Digest) ([]byte, error) { return b, nil },
+	}
 	_, err := l.loadBundle(ctx, kind, header.Tenant, fleet.DigestOf(b))
 	return err
 }

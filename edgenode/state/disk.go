@@ -92,7 +92,8 @@ func (d *disk) read(name string) (record, error) {
 		return record{}, fleet.NewError(fleet.ErrCorrupt, "manifests", "%s is corrupt: %v", name, err)
 	}
 	if r.Format != diskFormat {
-		return record{}, fleet.NewError(fleet.ErrCorrupt, "manifests", "%s has format %d; this version reads %d", name, r.Format, diskFormat)
+		return record{}, fleet.NewError(fleet.ErrCorrupt, "manifests", "%s has format %d; this version reads %d", name,
+			r.Format, diskFormat)
 	}
 	for _, b := range r.Blobs {
 		d.addInline(fleet.DigestOf(b), b, maxManifestsFile)

@@ -17,8 +17,12 @@ func applyTwoGenerations(c *control, dir string) {
 	c.t.Helper()
 	e := c.open(dir)
 	c.applyAll(e)
-	certs := fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 6)}}
-	for _, r := range c.apply(e, c.envelope(6), c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))), c.manifest(fleet.ManifestCerts, 2, oneTenant(certs))) {
+	certs := fleet.CertsBundle{
+		Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 6)},
+	}
+	for _, r := range c.apply(e, c.envelope(6),
+		c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))),
+		c.manifest(fleet.ManifestCerts, 2, oneTenant(certs))) {
 		if r.Reason != "" {
 			c.t.Fatalf("report %+v", r)
 		}
@@ -46,7 +50,8 @@ func TestDisk_InlinesSmallBlobs(t *testing.T) {
 		tenants[id] = hosts(id, names...)
 		c.apply(e, nil, c.manifest(fleet.ManifestConfig, uint64(g), tenants))
 		files, _ := filepath.Glob(filepath.Join(dir, "blobs", "*"))
-		if info, err := os.Stat(filepath.Join(dir, "manifests.json")); err != nil || info.Size() > 100<<10 || g <= 2 && len(files) > 0 {
+		if info, err := os.Stat(filepath.Join(dir, "manifests.json")); err != nil || info.Size() > 100<<10 ||
+			g <= 2 && len(files) > 0 {
 			t.Fatalf("generation %d: %d blob files, manifests file %v, %v", g, len(files), info, err)
 		}
 		// A restart loads this generation, or the previous generation if the manifests file is corrupt.
@@ -56,7 +61,8 @@ func TestDisk_InlinesSmallBlobs(t *testing.T) {
 		}
 		write(t, copied, "manifests.json", "{")
 		restarted := c.open(dir)
-		if now, before := len(restarted.Snapshot().Hosts), len(c.open(copied).Snapshot().Hosts); now != g*each || before != now-each {
+		if now, before := len(restarted.Snapshot().Hosts), len(c.open(copied).Snapshot().Hosts); now != g*each ||
+			before != now-each {
 			t.Fatalf("generation %d: %d hosts, %d in the fallback", g, now, before)
 		}
 		if g%3 == 0 {
@@ -71,7 +77,8 @@ func TestDisk_RetainsRollbackBundle(t *testing.T) {
 	c.applyAll(e)
 	for g := uint64(2); g < 6; g++ {
 		other := fleet.TenantID(fmt.Sprint("t", g))
-		c.apply(e, nil, c.manifest(fleet.ManifestRuleset, g, map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
+		c.apply(e, nil, c.manifest(fleet.ManifestRuleset, g,
+			map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
 	}
 	for restarts := range 2 {
 		if e.RollBackRules(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules); len(e.Rejected()) != 1 {
@@ -121,7 +128,8 @@ func TestRestore_FallsBackOnCorruptBlob(t *testing.T) {
 	}
 	// The lost manifest can be applied again, and only the corrupt blob is fetched.
 	c.fetched = nil
-	reports := c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))))
+	reports := c.apply(e, nil,
+		c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))))
 	if len(reports) != 1 || reports[0].Reason != "" || served(e)["config"] != uint64(2) {
 		t.Errorf("reports %+v", reports)
 	}
@@ -180,7 +188,8 @@ func TestRestore_PreservesVersionFloor(t *testing.T) {
 	c, dir := newControlWithFiles(t), t.TempDir()
 	e := c.open(dir)
 	for g := uint64(1); g <= 3; g += 2 {
-		c.apply(e, nil, c.manifest(fleet.ManifestConfig, g, oneTenant(hosts("acme", fleet.HostName([]string{"", "a", "", "c"}[g]+".example.com")))))
+		c.apply(e, nil, c.manifest(fleet.ManifestConfig, g,
+			oneTenant(hosts("acme", fleet.HostName([]string{"", "a", "", "c"}[g]+".example.com")))))
 	}
 	if corruptBlobs(t, dir, "c.example.com") != 1 {
 		t.Fatal("no blob to corrupt")
@@ -213,7 +222,8 @@ func TestOpen_ToleratesCorruption(t *testing.T) {
 			}
 		}, 0},
 		{"unsigned manifests", func(t *testing.T, dir string) {
-			write(t, dir, "manifests.json", `{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
+			write(t, dir, "manifests.json",
+				`{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
 			write(t, dir, "manifests.previous.json", `{"format":1,"kinds":{"config":{"current":null}}}`)
 		}, 0},
 		{"intact", func(*testing.T, string) {}, 2},

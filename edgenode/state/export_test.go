@@ -8,7 +8,10 @@ import (
 
 // DecodeBundle decodes a tenant's bundle as Apply does, without a tree, disk or group key.
 func DecodeBundle(kind fleet.ManifestKind, tenant fleet.TenantID, b []byte) error {
-	l := loader{options: Options{Group: fleet.DefaultGroup}, fetch: func(context.Context, fleet.Digest) ([]byte, error) { return b, nil }}
+	l := loader{
+		options: Options{Group: fleet.DefaultGroup},
+		fetch:   func(context.Context, fleet.Digest) ([]byte, error) { return b, nil },
+	}
 	_, err := l.loadBundle(context.Background(), kind, tenant, fleet.DigestOf(b))
 	return err
 }

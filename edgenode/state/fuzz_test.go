@@ -14,7 +14,11 @@ import (
 func FuzzBundle(f *testing.F) {
 	for _, seed := range []any{
 		hosts("acme", "api.example.com"), ruleset("a+b"),
-		fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{{Host: "a.example.com", Key: fleet.Sealed{Key: "group/default/5"}}}, Challenges: []fleet.BundleChallenge{{Host: "a.example.com", Token: "t"}}},
+		fleet.CertsBundle{
+			Tenant:       "acme",
+			Certificates: []fleet.BundleCert{{Host: "a.example.com", Key: fleet.Sealed{Key: "group/default/5"}}},
+			Challenges:   []fleet.BundleChallenge{{Host: "a.example.com", Token: "t"}},
+		},
 	} {
 		b, err := json.Marshal(seed)
 		if err != nil {

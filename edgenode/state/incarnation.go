@@ -45,7 +45,8 @@ func (s *Store) adoptIncarnation(ctx context.Context, signed *fleet.SignedIncarn
 		log.WarnContext(ctx, "failed to persist incarnation; will retry", "incarnation", a.number, "err", err)
 		return
 	}
-	log.InfoContext(ctx, "adopted new control plane incarnation", "incarnation", a.number, "before", before[len(before)-1].number)
+	log.InfoContext(ctx, "adopted new control plane incarnation", "incarnation", a.number, "before",
+		before[len(before)-1].number)
 }
 
 func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
@@ -65,7 +66,8 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Manifest, error) {
 	a := s.incarnation()
 	for _, t := range s.current { // a set repeats unchanged manifests, which were verified on arrival
-		if t.manifest.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Manifest, signed.Manifest) {
+		if t.manifest.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) &&
+			bytes.Equal(t.signed.Manifest, signed.Manifest) {
 			return t.manifest, nil
 		}
 	}
@@ -74,9 +76,12 @@ func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Manifest, e
 	case err != nil:
 		return manifest.Manifest{}, err
 	case h.Version.Incarnation > a.number:
-		return h, fleet.NewError(fleet.ErrDenied, "incarnation", "the manifest is from incarnation %d, but this node follows %d: a new incarnation requires a statement signed by the recovery key", h.Version.Incarnation, a.number)
+		return h, fleet.NewError(fleet.ErrDenied, "incarnation",
+			"the manifest is from incarnation %d, but this node follows %d: a new incarnation requires a statement "+
+				"signed by the recovery key", h.Version.Incarnation, a.number)
 	case h.Version.Incarnation < a.number:
-		return h, fleet.NewError(fleet.ErrStale, "incarnation", "the manifest is from past incarnation %d: this node follows %d", h.Version.Incarnation, a.number)
+		return h, fleet.NewError(fleet.ErrStale, "incarnation",
+			"the manifest is from past incarnation %d: this node follows %d", h.Version.Incarnation, a.number)
 	}
 	return h, nil
 }

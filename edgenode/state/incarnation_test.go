@@ -40,7 +40,8 @@ func (l *recoverable) start() edge {
 	table := &sni.Table{}
 	s, err := state.Open(state.Options{
 		Dir: l.dir, Node: node, Group: group, Cluster: "c1", Incarnation: 1, ManifestKeys: []ed25519.PublicKey{l.enrolled},
-		RecoveryKey: l.recovery.Public().(ed25519.PublicKey), HPKEPrivate: l.priv, Certificates: table, Telemetry: observability.Discard(),
+		RecoveryKey: l.recovery.Public().(ed25519.PublicKey), HPKEPrivate: l.priv, Certificates: table,
+		Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		l.t.Fatal(err)
@@ -50,7 +51,9 @@ func (l *recoverable) start() edge {
 
 func (l *recoverable) statement(number uint64, signer ed25519.PrivateKey) *fleet.SignedIncarnation {
 	l.t.Helper()
-	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: "c1", Number: number, ManifestKeys: [][]byte{l.key.Public().(ed25519.PublicKey)}}, signer)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{
+		Cluster: "c1", Number: number, ManifestKeys: [][]byte{l.key.Public().(ed25519.PublicKey)},
+	}, signer)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -94,10 +97,12 @@ func TestIncarnation_RequiresStatement(t *testing.T) {
 		t.Fatal(r)
 	}
 	// The manifest key cannot start an incarnation, either without a statement or by signing one.
-	if r := l.offer(e, nil, l.manifestAt(2, 1, "evil.example.com")); !strings.Contains(r, "statement signed by the recovery key") {
+	if r := l.offer(e, nil, l.manifestAt(2, 1, "evil.example.com")); !strings.Contains(r,
+		"statement signed by the recovery key") {
 		t.Errorf("without a statement: %q", r)
 	}
-	if r := l.offer(e, l.statement(2, l.key), l.manifestAt(2, 1, "evil.example.com")); !strings.Contains(r, "statement signed by the recovery key") {
+	if r := l.offer(e, l.statement(2, l.key), l.manifestAt(2, 1, "evil.example.com")); !strings.Contains(r,
+		"statement signed by the recovery key") {
 		t.Errorf("statement signed by the manifest key: %q", r)
 	}
 	l.assertServes(e, "one.example.com")
@@ -108,7 +113,8 @@ func TestIncarnation_RequiresStatement(t *testing.T) {
 	if r := l.offer(e, nil, l.manifestAt(1, 8, "one.example.com")); !strings.Contains(r, "past incarnation") {
 		t.Errorf("manifest of the previous incarnation: %q", r)
 	}
-	if r := l.offer(e, l.statement(2, l.recovery), l.manifestAt(1, 8, "one.example.com")); !strings.Contains(r, "past incarnation") {
+	if r := l.offer(e, l.statement(2, l.recovery), l.manifestAt(1, 8, "one.example.com")); !strings.Contains(r,
+		"past incarnation") {
 		t.Errorf("manifest of the previous incarnation with a statement: %q", r)
 	}
 	e = l.start()
@@ -186,7 +192,10 @@ func TestIncarnation_ServesEarlierStateAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.key = fresh
-	missing := l.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
+	missing := l.sign(manifest.Manifest{
+		Group: group, Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1},
+		Root: fleet.DigestOf([]byte("nowhere")),
+	})
 	l.offer(e, l.statement(2, l.recovery), missing) // its blobs are unavailable
 	l.assertServes(e, "one.example.com")
 	l.assertServes(l.start(), "one.example.com")

@@ -26,10 +26,12 @@ func (k keyset) with(e *fleet.KeyEnvelope, o Options) (keyset, error) {
 		return k, nil
 	}
 	if e.Group != o.Group {
-		return k, fleet.NewError(fleet.ErrDenied, "envelope", "the key envelope is for group %q, this node is in %q", e.Group, o.Group)
+		return k, fleet.NewError(fleet.ErrDenied, "envelope", "the key envelope is for group %q, this node is in %q",
+			e.Group, o.Group)
 	}
 	if _, known := k[e.Epoch]; !known && e.Epoch < k.newest() {
-		return k, fleet.NewError(fleet.ErrStale, "envelope", "the key envelope is for epoch %d of group %s, but this node already has epoch %d", e.Epoch, e.Group, k.newest())
+		return k, fleet.NewError(fleet.ErrStale, "envelope",
+			"the key envelope is for epoch %d of group %s, but this node already has epoch %d", e.Epoch, e.Group, k.newest())
 	}
 	key, err := keyring.OpenEnvelope(*e, o.Node, o.HPKEPrivate)
 	if err != nil {
@@ -84,7 +86,9 @@ func (t *tree) checkEpoch(served *tree) error {
 	}
 	next, now := slices.Max(slices.Collect(maps.Keys(t.epochs))), slices.Max(slices.Collect(maps.Keys(served.epochs)))
 	if next < now {
-		return fleet.NewError(fleet.ErrStale, "epoch", "the certificates are encrypted with the group key of epoch %d, but the served certificates use epoch %d", next, now)
+		return fleet.NewError(fleet.ErrStale, "epoch",
+			"the certificates are encrypted with the group key of epoch %d, but the served certificates use epoch %d",
+			next, now)
 	}
 	return nil
 }

@@ -21,7 +21,9 @@ func TestApply_RejectsReplayedEpoch(t *testing.T) {
 	c.apply(e, c.envelope(5), c.certsOf(1, 5, "api.example.com"))
 	c.apply(e, c.envelope(6), c.certsOf(2, 6, "api.example.com"))
 	c.apply(e, c.envelope(7), c.certsOf(3, 7, "api.example.com"))
-	for name, open := range map[string]func() edge{"": func() edge { return e }, "after a restart": func() edge { return c.open(dir) }} {
+	for name, open := range map[string]func() edge{
+		"": func() edge { return e }, "after a restart": func() edge { return c.open(dir) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			e := open()
 			// The manifest is validly signed and newer, so it can be rejected only for its superseded epoch.
@@ -54,15 +56,18 @@ func TestApply_RejectsSwappedKeys(t *testing.T) {
 			a.Key, b.Key = b.Key, a.Key
 		}
 		return map[fleet.TenantID]any{
-			"acme": fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{a}}, "beta": fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{b}},
+			"acme": fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{a}},
+			"beta": fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{b}},
 		}
 	}
-	if reports := c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, 1, pair(false))); len(reports) != 1 || reports[0].Reason != "" {
+	if reports := c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, 1, pair(false))); len(reports) != 1 ||
+		reports[0].Reason != "" {
 		t.Fatalf("reports %+v", reports)
 	}
 	before, _ := e.table.Lookup("a.example.com")
 	reports := c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, 2, pair(true)))
-	if rejected := e.Rejected(); len(reports) != 1 || len(rejected) != 2 || !strings.Contains(rejected[0].Reason, "cannot decrypt") {
+	if rejected := e.Rejected(); len(reports) != 1 || len(rejected) != 2 ||
+		!strings.Contains(rejected[0].Reason, "cannot decrypt") {
 		t.Errorf("reports %+v, rejected %+v", reports, rejected)
 	}
 	if after, _ := e.table.Lookup("a.example.com"); after != before || e.table.Len() != 2 {

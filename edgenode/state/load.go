@@ -57,7 +57,10 @@ type tree struct {
 
 // fallback returns a reduced copy of t with only the fields needed to retain it on disk as a fallback.
 func (t *tree) fallback() *tree {
-	return &tree{manifest: t.manifest, signed: t.signed, index: t.index, extraBlobs: t.extraBlobs, epochs: t.epochs, rejected: t.rejected, substitutes: t.substitutes, managed: managedRules{blobs: t.managed.blobs}}
+	return &tree{
+		manifest: t.manifest, signed: t.signed, index: t.index, extraBlobs: t.extraBlobs, epochs: t.epochs,
+		rejected: t.rejected, substitutes: t.substitutes, managed: managedRules{blobs: t.managed.blobs},
+	}
 }
 
 // tenantBundle returns the bundle of a tenant. t may be nil.
@@ -237,7 +240,8 @@ func (l loader) blob(ctx context.Context, d fleet.Digest) ([]byte, error) {
 		return nil, fetchError{err}
 	}
 	if len(b) > fleet.MaxBundleBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "bundle", "a bundle of %d bytes; the limit is %d", len(b), fleet.MaxBundleBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "bundle", "a bundle of %d bytes; the limit is %d", len(b),
+			fleet.MaxBundleBytes)
 	}
 	return b, nil
 }
@@ -262,7 +266,9 @@ func countValues(b []byte) (n int) {
 }
 
 // loadBundle fetches and decodes a tenant's bundle. A panic during decoding rejects the bundle.
-func (l loader) loadBundle(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID, d fleet.Digest) (p tenantBundle, err error) {
+func (l loader) loadBundle(
+	ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID, d fleet.Digest,
+) (p tenantBundle, err error) {
 	b, err := l.blob(ctx, d)
 	if err != nil {
 		return tenantBundle{}, err
@@ -281,9 +287,12 @@ func (l loader) loadBundle(ctx context.Context, kind fleet.ManifestKind, tenant 
 	case fleet.ManifestRuleset:
 		p, err = decodeRuleset(tenant, b, l.served.tenantBundle(tenant).rules)
 	case fleet.ManifestLists:
-		p, err = decodeLists(tenant, b, l.served.tenantBundle(tenant).lists, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
+		p, err = decodeLists(tenant, b, l.served.tenantBundle(tenant).lists,
+			func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
 		if n := p.lists.Places(); n > 0 && !l.options.HasGeoData {
-			l.options.Telemetry.Logger.WarnContext(ctx, "IP lists refer to countries, autonomous systems or datacenters, but geo_files is not set", "tenant", tenant, "entries", n)
+			l.options.Telemetry.Logger.WarnContext(ctx,
+				"IP lists refer to countries, autonomous systems or datacenters, but geo_files is not set", "tenant",
+				tenant, "entries", n)
 		}
 	case fleet.ManifestCerts:
 		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.tenantBundle(tenant).decrypted)
@@ -315,7 +324,8 @@ func (t *tree) checkOwners(served *tree, changed []fleet.TenantID) error {
 					return t.checkOwners(served, changed)
 				}
 			}
-			return fleet.NewError(fleet.ErrConflict, "host", "host %s is in the bundles of two tenants, %s and %s", name, other, tenant)
+			return fleet.NewError(fleet.ErrConflict, "host", "host %s is in the bundles of two tenants, %s and %s",
+				name, other, tenant)
 		}
 	}
 	t.owners = fresh

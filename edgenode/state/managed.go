@@ -31,7 +31,9 @@ type managedRules struct {
 }
 
 // managedBundle reads the root of a managed rules manifest. It also returns the digests to retain on disk.
-func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (bundle fleet.ManagedBundle, blobs []fleet.Digest, err error) {
+func (l loader) managedBundle(
+	ctx context.Context, root fleet.Digest,
+) (bundle fleet.ManagedBundle, blobs []fleet.Digest, err error) {
 	b, err := l.blob(ctx, root)
 	if err != nil {
 		return bundle, nil, err
@@ -197,7 +199,8 @@ func (s *Store) rulesOf(tenant fleet.TenantID) (*rules.Set, bool) {
 		return nil, false
 	}
 	p, loaded := t.tenants[tenant]
-	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].activeSwitches()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
+	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].activeSwitches()),
+		func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
 	set, err := p.rules.WithKillSwitches(off)
 	if err != nil { // each switch was validated when it was loaded
 		return p.rules, loaded

@@ -62,7 +62,12 @@ func (v *vendor) change(r release.Repository, err error) {
 // release lists a release that detects common attacks and word, and signs the list with keys.
 func (v *vendor) release(version, word string, keys ...ed25519.PrivateKey) *fleet.RulesRelease {
 	v.t.Helper()
-	content, err := managed.Content{Files: map[string]string{"REQUEST-942.conf": `SecRule ARGS "@rx (?i)union|script|passwd|` + word + `" "id:942100,phase:2,pass,log,t:none,msg:'Found',tag:'attack-sqli',severity:2,setvar:tx.blocking_inbound_anomaly_score=5"`}}.Encode()
+	content, err := managed.Content{
+		Files: map[string]string{
+			"REQUEST-942.conf": `SecRule ARGS "@rx (?i)union|script|passwd|` + word +
+				`" "id:942100,phase:2,pass,log,t:none,msg:'Found',tag:'attack-sqli',severity:2,setvar:tx.blocking_inbound_anomaly_score=5"`,
+		},
+	}.Encode()
 	if err != nil {
 		v.t.Fatal(err)
 	}
@@ -93,7 +98,9 @@ func (v *vendor) manifest(generation uint64, b fleet.ManagedBundle) fleet.Signed
 	}
 	root := fleet.DigestOf(raw)
 	v.blobs[root] = raw
-	return v.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
+	return v.sign(manifest.Manifest{
+		Group: group, Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root,
+	})
 }
 
 func (v *vendor) open(dir string) edge {
@@ -120,9 +127,11 @@ func inspect(t *testing.T, e edge, word string) (version string, found bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := engine.Inspect(t.Context(), waf.Input{Mode: fleet.ModeBlock, Managed: e.Snapshot().Managed, Request: request.Parse(request.Input{
-		Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "a.example.com", URI: "/?q=" + word, Header: http.Header{"User-Agent": {"Mozilla/5.0"}},
-	}, request.Limits{})})
+	d := engine.Inspect(t.Context(),
+		waf.Input{Mode: fleet.ModeBlock, Managed: e.Snapshot().Managed, Request: request.Parse(request.Input{
+			Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "a.example.com", URI: "/?q=" + word,
+			Header: http.Header{"User-Agent": {"Mozilla/5.0"}},
+		}, request.Limits{})})
 	return d.Managed.Release, d.Block
 }
 
@@ -138,9 +147,18 @@ func TestManaged_RunsAssignedRelease(t *testing.T) {
 		bundle              fleet.ManagedBundle
 	}{
 		{"group release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
-		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Canary: two}},
-		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Canary: two}},
-		{"canary release withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{two.Digest}}},
+		{
+			"another node is the canary", "1.0.0", "xyzzy",
+			fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Canary: two},
+		},
+		{
+			"this node is the canary", "1.1.0", "plugh",
+			fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Canary: two},
+		},
+		{
+			"canary release withdrawn", "1.0.0", "xyzzy",
+			fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{two.Digest}},
+		},
 	} {
 		generation := e.Snapshot().Versions[fleet.ManifestManaged].Generation + 1
 		reports := v.apply(e, nil, v.manifest(generation, step.bundle))
@@ -172,7 +190,8 @@ func TestManaged_CompromisedControlPlane(t *testing.T) {
 		"list signed by an unknown key": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
 			key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 			public := []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}
-			v.change(release.NewRepository(release.Roles{Root: public, Targets: public, Threshold: 1, Online: public}, v.expires))
+			v.change(release.NewRepository(release.Roles{Root: public, Targets: public, Threshold: 1, Online: public},
+				v.expires))
 			return fleet.ManagedBundle{Release: v.release("2.0.0", "b", key)}
 		}, "too few authorized signatures"},
 		"modified version": {func(v *vendor, _ *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
@@ -184,13 +203,17 @@ func TestManaged_CompromisedControlPlane(t *testing.T) {
 			r := v.release("1.3.0", "other", v.keys[0])
 			return fleet.ManagedBundle{Release: r, Withdrawn: []fleet.Digest{r.Digest}}
 		}, "withdrawn"},
-		"withdrawn by the signers": {func(_ *vendor, withdrawn *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
-			return fleet.ManagedBundle{Release: withdrawn}
-		}, "withdrawn"},
-		"list from before the withdrawal": {func(v *vendor, withdrawn *fleet.RulesRelease, old release.Repository) fleet.ManagedBundle {
-			v.list = old
-			return fleet.ManagedBundle{Release: withdrawn}
-		}, "withdrawn"},
+		"withdrawn by the signers": {
+			func(_ *vendor, withdrawn *fleet.RulesRelease, _ release.Repository) fleet.ManagedBundle {
+				return fleet.ManagedBundle{Release: withdrawn}
+			}, "withdrawn",
+		},
+		"list from before the withdrawal": {
+			func(v *vendor, withdrawn *fleet.RulesRelease, old release.Repository) fleet.ManagedBundle {
+				v.list = old
+				return fleet.ManagedBundle{Release: withdrawn}
+			}, "withdrawn",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v, dir := newVendor(t), t.TempDir()
@@ -220,7 +243,8 @@ func TestManaged_KeepsWithdrawalFromRejectedManifest(t *testing.T) {
 	v.withdraw(r)
 	v.apply(v.open(dir), nil, v.manifest(1, fleet.ManagedBundle{Release: r}))
 	v.list = old
-	if reports := v.apply(v.open(dir), nil, v.manifest(2, fleet.ManagedBundle{Release: r})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
+	if reports := v.apply(v.open(dir), nil, v.manifest(2, fleet.ManagedBundle{Release: r})); len(reports) != 1 ||
+		!strings.Contains(reports[0].Reason, "withdrawn") {
 		t.Errorf("got %+v, want a rejection", reports)
 	}
 }
@@ -234,7 +258,8 @@ func TestManaged_ExpiredMetadata(t *testing.T) {
 	v.apply(e, nil, v.manifest(2, fleet.ManagedBundle{Release: two}))
 	v.expires = time.Now().Add(-time.Hour)
 	three := v.release("1.2.0", "other", v.keys[0])
-	if reports := v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: three})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "expired") {
+	if reports := v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: three})); len(reports) != 1 ||
+		!strings.Contains(reports[0].Reason, "expired") {
 		t.Errorf("new release: got %+v, want a rejection", reports)
 	}
 	e = v.open(dir)
@@ -265,7 +290,8 @@ func TestManaged_ExpiredMetadata(t *testing.T) {
 
 func TestManaged_NeverLoadsCorruptOrWithdrawnContent(t *testing.T) {
 	v := newVendor(t)
-	good, corrupt, blind := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.2.0", "corrupt", v.keys[0]), v.release("1.5.0", "blind", v.keys[0])
+	good, corrupt, blind := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.2.0", "corrupt", v.keys[0]),
+		v.release("1.5.0", "blind", v.keys[0])
 	v.blobs[corrupt.Digest] = []byte("other rules")
 	e := v.open(t.TempDir())
 	v.apply(e, nil, v.manifest(1, fleet.ManagedBundle{Release: good}))
@@ -278,7 +304,8 @@ func TestManaged_NeverLoadsCorruptOrWithdrawnContent(t *testing.T) {
 	}
 	// A later manifest cannot reinstate a withdrawn release.
 	v.apply(e, nil, v.manifest(3, fleet.ManagedBundle{Release: good, Withdrawn: []fleet.Digest{blind.Digest}}))
-	if reports := v.apply(e, nil, v.manifest(4, fleet.ManagedBundle{Release: blind})); len(reports) != 1 || !strings.Contains(reports[0].Reason, "withdrawn") {
+	if reports := v.apply(e, nil, v.manifest(4, fleet.ManagedBundle{Release: blind})); len(reports) != 1 ||
+		!strings.Contains(reports[0].Reason, "withdrawn") {
 		t.Errorf("%+v", reports)
 	}
 }
@@ -294,7 +321,8 @@ func TestManaged_FallsBackOnCorruptRelease(t *testing.T) {
 		corrupt *fleet.RulesRelease
 		want    string
 	}{{two, "1.0.0"}, {one, fleet.BuiltIn}} {
-		if err := os.WriteFile(filepath.Join(dir, "blobs", step.corrupt.Digest.Hex()), []byte("SecRuleEngine Off"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, "blobs", step.corrupt.Digest.Hex()), []byte("SecRuleEngine Off"),
+			0o600); err != nil {
 			t.Fatal(err)
 		}
 		if version, _ := inspect(t, v.open(dir), "xyzzy"); version != step.want {
@@ -322,14 +350,22 @@ func TestApply_KillSwitches(t *testing.T) {
 		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Canary: unknown}, false, false},
 		{"this node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Canary: engine}, true, false},
 		{"unknown type", fleet.SwitchBundle{On: unknown}, true, true},
-		{"switch for another tenant", fleet.SwitchBundle{On: []fleet.BundleSwitch{{Type: fleet.KillEngine, Tenant: "beta"}}}, false, false},
+		{
+			"switch for another tenant",
+			fleet.SwitchBundle{On: []fleet.BundleSwitch{{Type: fleet.KillEngine, Tenant: "beta"}}},
+			false, false,
+		},
 		{"switch for the group", fleet.SwitchBundle{On: engine}, true, false},
 		{"none", fleet.SwitchBundle{}, false, false},
 	} {
 		raw := step.bundle.Encode()
 		root := fleet.DigestOf(raw)
 		c.blobs[root] = raw
-		reports := c.apply(e, nil, c.sign(manifest.Manifest{Group: group, Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
+		reports := c.apply(e,
+			nil, c.sign(manifest.Manifest{
+				Group: group, Kind: fleet.ManifestKillSwitch,
+				Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root,
+			}))
 		if len(reports) != 1 || (reports[0].Reason != "") != step.rejected {
 			t.Errorf("%s: %+v", step.name, reports)
 		}

@@ -44,7 +44,9 @@ func (c *OriginCerts) Equal(o *OriginCerts) bool {
 }
 
 // decodeOriginCerts decrypts a tenant's origin client certificates and adds the epochs of the keys used to epochs.
-func decodeOriginCerts(tenant fleet.TenantID, certs []fleet.BundleOriginCert, group fleet.GroupName, keys keyset, epochs map[uint64]bool) (map[fleet.HostName]*OriginCerts, error) {
+func decodeOriginCerts(
+	tenant fleet.TenantID, certs []fleet.BundleOriginCert, group fleet.GroupName, keys keyset, epochs map[uint64]bool,
+) (map[fleet.HostName]*OriginCerts, error) {
 	out := map[fleet.HostName]*OriginCerts{}
 	for _, bc := range certs {
 		cert, epoch, err := decryptOriginCert(tenant, bc, group, keys)
@@ -81,14 +83,20 @@ func decodeOriginCerts(tenant fleet.TenantID, certs []fleet.BundleOriginCert, gr
 }
 
 // decryptOriginCert decrypts the private key, which stays in memory, and verifies that it matches the chain.
-func decryptOriginCert(tenant fleet.TenantID, c fleet.BundleOriginCert, group fleet.GroupName, keys keyset) (*tls.Certificate, uint64, error) {
+func decryptOriginCert(
+	tenant fleet.TenantID, c fleet.BundleOriginCert, group fleet.GroupName, keys keyset,
+) (*tls.Certificate, uint64, error) {
 	if _, err := fleet.ParseHost(string(c.Host)); err != nil {
 		return nil, 0, err
 	}
 	if len(c.Chain) > fleet.MaxOriginChainBytes {
-		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "chain", "a chain of %d bytes; the limit is %d", len(c.Chain), fleet.MaxOriginChainBytes)
+		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "chain", "a chain of %d bytes; the limit is %d", len(c.Chain),
+			fleet.MaxOriginChainBytes)
 	}
-	der, epoch, err := keys.decrypt(group, c.Key, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: tenant, Host: c.Host, Origin: c.Origin, SPKI: c.SPKI, Generation: c.Generation}))
+	der, epoch, err := keys.decrypt(group,
+		c.Key, keyring.OriginKeyAAD(fleet.OriginCert{
+			Tenant: tenant, Host: c.Host, Origin: c.Origin, SPKI: c.SPKI, Generation: c.Generation,
+		}))
 	if err != nil {
 		return nil, 0, err
 	}

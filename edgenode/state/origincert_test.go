@@ -11,7 +11,9 @@ import (
 )
 
 // originCert creates a bundle entry for an origin client certificate of api.example.com, encrypted for epoch.
-func (c *control) originCert(tenant fleet.TenantID, origin string, generation, epoch uint64, servers ...string) fleet.BundleOriginCert {
+func (c *control) originCert(
+	tenant fleet.TenantID, origin string, generation, epoch uint64, servers ...string,
+) fleet.BundleOriginCert {
 	c.t.Helper()
 	const host = "api.example.com"
 	cert := c.certificate(tenant, host, generation, epoch)
@@ -19,8 +21,13 @@ func (c *control) originCert(tenant fleet.TenantID, origin string, generation, e
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	out := fleet.BundleOriginCert{Host: host, Origin: origin, Servers: servers, Generation: generation, SPKI: cert.SPKI, Chain: cert.Chain}
-	out.Key, err = c.groupKey(epoch).Seal(der, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: tenant, Host: host, Origin: origin, SPKI: cert.SPKI, Generation: generation}))
+	out := fleet.BundleOriginCert{
+		Host: host, Origin: origin, Servers: servers, Generation: generation, SPKI: cert.SPKI, Chain: cert.Chain,
+	}
+	out.Key, err = c.groupKey(epoch).Seal(der,
+		keyring.OriginKeyAAD(fleet.OriginCert{
+			Tenant: tenant, Host: host, Origin: origin, SPKI: cert.SPKI, Generation: generation,
+		}))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -46,19 +53,25 @@ func TestOriginCerts_Lifecycle(t *testing.T) {
 	certsManifest := func(generation uint64, certs ...fleet.BundleOriginCert) fleet.SignedManifest {
 		return c.manifest(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: certs}))
 	}
-	c.apply(e, c.envelope(5), c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))), certsManifest(1, one))
+	c.apply(e, c.envelope(5), c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))),
+		certsManifest(1, one))
 	if originSerial(e) != 1 || originSerial(c.open(dir)) != 1 {
 		t.Fatalf("serial = %d, after a restart %d, want 1", originSerial(e), originSerial(c.open(dir)))
 	}
 	before := e.Snapshot().Hosts["api.example.com"].OriginCerts
 
 	// A new epoch re-encrypts the same certificate.
-	der, err := c.groupKey(5).Open(one.Key, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: "acme", Host: one.Host, Origin: one.Origin, SPKI: one.SPKI, Generation: 1}))
+	der, err := c.groupKey(5).Open(one.Key, keyring.OriginKeyAAD(fleet.OriginCert{
+		Tenant: "acme", Host: one.Host, Origin: one.Origin, SPKI: one.SPKI, Generation: 1,
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	again := one
-	again.Key, err = c.groupKey(6).Seal(der, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: "acme", Host: one.Host, Origin: one.Origin, SPKI: one.SPKI, Generation: 1}))
+	again.Key, err = c.groupKey(6).Seal(der,
+		keyring.OriginKeyAAD(fleet.OriginCert{
+			Tenant: "acme", Host: one.Host, Origin: one.Origin, SPKI: one.SPKI, Generation: 1,
+		}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,14 +111,19 @@ func TestOriginCerts_RejectsInvalid(t *testing.T) {
 		"another tenant's key": c.originCert("beta", originURL, 1, 5),
 		"another origin's key": good(func(b *fleet.BundleOriginCert) { b.Origin = "https://203.0.113.99" }),
 		"wrong generation":     good(func(b *fleet.BundleOriginCert) { b.Generation = 2 }),
-		"another chain":        good(func(b *fleet.BundleOriginCert) { b.Chain = c.certificate("acme", "api.example.com", 1, 5).Chain }),
-		"oversized chain":      good(func(b *fleet.BundleOriginCert) { b.Chain += strings.Repeat(" ", fleet.MaxOriginChainBytes) }),
-		"invalid server URL":   good(func(b *fleet.BundleOriginCert) { b.Servers = []string{"none"} }),
-		"invalid hostname":     good(func(b *fleet.BundleOriginCert) { b.Host = "-" }),
+		"another chain": good(func(b *fleet.BundleOriginCert) {
+			b.Chain = c.certificate("acme", "api.example.com", 1, 5).Chain
+		}),
+		"oversized chain": good(func(b *fleet.BundleOriginCert) {
+			b.Chain += strings.Repeat(" ", fleet.MaxOriginChainBytes)
+		}),
+		"invalid server URL": good(func(b *fleet.BundleOriginCert) { b.Servers = []string{"none"} }),
+		"invalid hostname":   good(func(b *fleet.BundleOriginCert) { b.Host = "-" }),
 	} {
 		t.Run(name, func(t *testing.T) {
 			generation++
-			c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: []fleet.BundleOriginCert{b}})))
+			c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, generation,
+				oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: []fleet.BundleOriginCert{b}})))
 			if rejected := e.Rejected(); len(rejected) != 1 || rejected[0].Reason == "" || originSerial(e) != 0 {
 				t.Errorf("%+v, serial = %d", rejected, originSerial(e))
 			}

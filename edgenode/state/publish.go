@@ -75,7 +75,8 @@ func (s *Store) sameHosts() bool {
 			return false
 		}
 	}
-	return slices.Equal(s.published[fleet.ManifestKillSwitch].activeSwitches(), s.current[fleet.ManifestKillSwitch].activeSwitches()) &&
+	return slices.Equal(s.published[fleet.ManifestKillSwitch].activeSwitches(),
+		s.current[fleet.ManifestKillSwitch].activeSwitches()) &&
 		sameOrigins(s.published[fleet.ManifestCerts], s.current[fleet.ManifestCerts])
 }
 

@@ -32,13 +32,15 @@ func TestPublish_RenewalReusesHosts(t *testing.T) {
 	host := e.Snapshot().Hosts["api.example.com"]
 	certs := func(generation uint64, origins ...fleet.BundleOriginCert) fleet.SignedManifest {
 		return c.manifest(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{
-			Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", generation, 5)}, Origins: origins,
+			Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", generation, 5)},
+			Origins: origins,
 		}))
 	}
 
 	c.apply(e, nil, certs(2))
 	renewed, _ := e.table.Lookup("api.example.com")
-	if renewed == nil || renewed == first || e.Snapshot().Hosts["api.example.com"] != host || e.Snapshot().Versions[fleet.ManifestCerts].Generation != 2 || len(e.Snapshot().Challenges) != 0 {
+	if renewed == nil || renewed == first || e.Snapshot().Hosts["api.example.com"] != host ||
+		e.Snapshot().Versions[fleet.ManifestCerts].Generation != 2 || len(e.Snapshot().Challenges) != 0 {
 		t.Errorf("renewed = %v, hosts rebuilt = %v", renewed != first, e.Snapshot().Hosts["api.example.com"] != host)
 	}
 	c.apply(e, nil, c.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "www.example.com"))))

@@ -95,7 +95,8 @@ func (s *Store) RollBackRules(ctx context.Context, tenant fleet.TenantID, set *r
 	next.substitutes = next.findSubstitutes()
 	s.current[fleet.ManifestRuleset] = &next
 	log := s.options.Telemetry.Logger
-	log.ErrorContext(ctx, "rolled back tenant rules after a panic", "tenant", tenant, "digest", p.digest.Short(), "before", p.previous.digest.Short())
+	log.ErrorContext(ctx, "rolled back tenant rules after a panic", "tenant", tenant, "digest", p.digest.Short(),
+		"before", p.previous.digest.Short())
 	if err := s.persist(); err != nil {
 		log.WarnContext(ctx, "failed to persist rules rollback", "tenant", tenant, "err", err)
 	}
@@ -112,7 +113,9 @@ func (s *Store) updateRejected() {
 		}
 		for _, tenant := range sortedKeys(t.rejected) {
 			if r := t.rejected[tenant]; len(list) < fleet.MaxRejectedBundles {
-				list = append(list, fleet.BundleRejection{Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, RequiredFormat: r.requiredFormat})
+				list = append(list, fleet.BundleRejection{
+					Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, RequiredFormat: r.requiredFormat,
+				})
 			}
 		}
 	}

@@ -44,21 +44,30 @@ func badBundles(c *control) []badBundle {
 		{"empty pattern", fleet.ManifestRuleset, ruleset(""), "pattern"},
 		{"regex expansion", fleet.ManifestRuleset, ruleset("((((x{1,1000}){1,1000}){1,1000}){1,1000})"), "repeat"},
 		{"too many rules", fleet.ManifestRuleset, manyRules, "the limit is"},
-		{"million rules", fleet.ManifestRuleset, []byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values"},
+		{
+			"million rules", fleet.ManifestRuleset,
+			[]byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values",
+		},
 		{"duplicate rule", fleet.ManifestRuleset, twice, "twice"},
 		{"null", fleet.ManifestRuleset, []byte("null"), "names tenant"},
 		{"empty object", fleet.ManifestConfig, []byte("{}"), "names tenant"},
 		{"nothing", fleet.ManifestConfig, []byte(""), "EOF"},
 		{"null fields", fleet.ManifestConfig, []byte(`{"tenant":null,"hosts":null}`), "names tenant"},
 		{"too many hosts", fleet.ManifestConfig, manyHosts, "the limit is 5000"},
-		{"newer config format", fleet.ManifestConfig, []byte(`{"tenant":"acme","hosts":[{"new":1}],"format":99}`), newerRelease},
+		{
+			"newer config format", fleet.ManifestConfig, []byte(`{"tenant":"acme","hosts":[{"new":1}],"format":99}`),
+			newerRelease,
+		},
 		{"newer rules format", fleet.ManifestRuleset, fleet.RulesetBundle{Tenant: "acme", Format: 99}, newerRelease},
 		{"unknown field", fleet.ManifestConfig, []byte(`{"tenant":"acme","x":1}`), "unknown field"},
 		{"wrong tenant", fleet.ManifestConfig, hosts("b", "b.example.com"), `names tenant "b"`},
 		{"duplicate host", fleet.ManifestConfig, hosts("acme", "x.example.com", "x.example.com"), "twice"},
 		{"metadata service origin", fleet.ManifestConfig, metadata, "metadata"},
 		{"mismatched key", fleet.ManifestCerts, certs(wrongKey), "cannot decrypt"},
-		{"key from another tenant", fleet.ManifestCerts, certs(c.certificate("other", "api.example.com", 2, 5)), "cannot decrypt"},
+		{
+			"key from another tenant", fleet.ManifestCerts, certs(c.certificate("other", "api.example.com", 2, 5)),
+			"cannot decrypt",
+		},
 		{"certificate for another name", fleet.ManifestCerts, certs(otherName), "cannot decrypt"},
 	}
 }
@@ -72,17 +81,22 @@ func TestApply_IsolatesBadBundle(t *testing.T) {
 			c.applyAll(e)
 			before := served(e)
 			others := map[fleet.ManifestKind]any{
-				fleet.ManifestConfig: hosts("beta", "beta.example.com"), fleet.ManifestRuleset: fleet.RulesetBundle{Tenant: "beta"},
-				fleet.ManifestCerts: fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{c.certificate("beta", "beta.example.com", 1, 5)}},
+				fleet.ManifestConfig:  hosts("beta", "beta.example.com"),
+				fleet.ManifestRuleset: fleet.RulesetBundle{Tenant: "beta"},
+				fleet.ManifestCerts: fleet.CertsBundle{
+					Tenant: "beta", Certificates: []fleet.BundleCert{c.certificate("beta", "beta.example.com", 1, 5)},
+				},
 			}
-			reports := c.apply(e, c.envelope(5), c.manifest(tt.kind, 2, map[fleet.TenantID]any{"acme": tt.bundle, "beta": others[tt.kind]}))
+			reports := c.apply(e, c.envelope(5),
+				c.manifest(tt.kind, 2, map[fleet.TenantID]any{"acme": tt.bundle, "beta": others[tt.kind]}))
 			if len(reports) != 1 || reports[0].Reason != "" {
 				t.Fatalf("manifest was not applied: %+v", reports)
 			}
 			check := func(e edge) {
 				t.Helper()
 				rejected := e.Rejected()
-				if len(rejected) != 1 || rejected[0].Tenant != "acme" || rejected[0].Kind != tt.kind || !strings.Contains(rejected[0].Reason, tt.reason) {
+				if len(rejected) != 1 || rejected[0].Tenant != "acme" || rejected[0].Kind != tt.kind ||
+					!strings.Contains(rejected[0].Reason, tt.reason) {
 					t.Errorf("rejected %+v, want a reason with %q", rejected, tt.reason)
 				} else if (rejected[0].RequiredFormat == 99) != (tt.reason == newerRelease) {
 					t.Errorf("RequiredFormat = %d", rejected[0].RequiredFormat)
@@ -94,7 +108,8 @@ func TestApply_IsolatesBadBundle(t *testing.T) {
 				if _, ok := e.table.Lookup("api.example.com"); !ok {
 					t.Error("tenant lost its certificate")
 				}
-				if _, ok := e.table.Lookup("beta.example.com"); tt.kind == fleet.ManifestCerts && !ok || tt.kind == fleet.ManifestConfig && after["beta.example.com"] == nil {
+				if _, ok := e.table.Lookup("beta.example.com"); tt.kind == fleet.ManifestCerts && !ok ||
+					tt.kind == fleet.ManifestConfig && after["beta.example.com"] == nil {
 					t.Error("the other tenant's change was not applied")
 				}
 			}
@@ -129,7 +144,8 @@ func TestRollBackRules(t *testing.T) {
 	if rejected := e.Rejected(); rules(e) != good || len(rejected) != 1 || !strings.Contains(rejected[0].Reason, "panicked") {
 		t.Errorf("rejected %+v", rejected)
 	}
-	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 3, map[fleet.TenantID]any{"acme": ruleset("panics"), "beta": fleet.RulesetBundle{Tenant: "beta"}}))
+	c.apply(e, nil, c.manifest(fleet.ManifestRuleset, 3,
+		map[fleet.TenantID]any{"acme": ruleset("panics"), "beta": fleet.RulesetBundle{Tenant: "beta"}}))
 	if rules(e) != good || len(e.Rejected()) != 1 {
 		t.Error("another tenant's change restored the rejected rules")
 	}

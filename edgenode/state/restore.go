@@ -71,8 +71,14 @@ func storedSubstitutes(records []record, kind fleet.ManifestKind) map[fleet.Tena
 }
 
 // restoreKind serves the first candidate that loads and retains the next as the fallback.
-func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, substitutes map[fleet.TenantID]fleet.Digest) {
-	l := loader{options: s.options, keys: s.keys, substitutes: substitutes, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn, trust: &s.trust}
+func (s *Store) restoreKind(
+	ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, substitutes map[fleet.TenantID]fleet.Digest,
+) {
+	l := loader{
+		options: s.options, keys: s.keys, substitutes: substitutes,
+		fetch:     func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) },
+		withdrawn: s.withdrawn, trust: &s.trust,
+	}
 	var loadErr error
 	for _, signed := range list {
 		h, err := s.verifyStored(signed, kind)
@@ -91,7 +97,8 @@ func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list [
 		}
 		if err != nil {
 			s.metrics.corrupt(ctx)
-			s.options.Telemetry.Logger.ErrorContext(ctx, "failed to load last-known-good manifest", "kind", string(kind), "generation", h.Version.Generation, "err", err)
+			s.options.Telemetry.Logger.ErrorContext(ctx, "failed to load last-known-good manifest", "kind",
+				string(kind), "generation", h.Version.Generation, "err", err)
 			loadErr = errors.Join(loadErr, err)
 			continue
 		}
@@ -110,7 +117,8 @@ func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list [
 func (s *Store) restorePartial(ctx context.Context, l loader, kind fleet.ManifestKind, list []fleet.SignedManifest) {
 	log := s.options.Telemetry.Logger
 	l.skip = func(tenant fleet.TenantID, err error) {
-		log.ErrorContext(ctx, "failed to load stored bundle; not serving tenant", "kind", string(kind), "tenant", tenant, "err", err)
+		log.ErrorContext(ctx, "failed to load stored bundle; not serving tenant", "kind", string(kind), "tenant",
+			tenant, "err", err)
 	}
 	for _, signed := range list {
 		h, err := s.verifyStored(signed, kind)
@@ -165,7 +173,8 @@ func (s *Store) verifyStored(signed fleet.SignedManifest, kind fleet.ManifestKin
 		return manifest.Manifest{}, err
 	}
 	if h.Kind != kind {
-		return manifest.Manifest{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a manifest of kind %s is stored as %s", h.Kind, kind)
+		return manifest.Manifest{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a manifest of kind %s is stored as %s",
+			h.Kind, kind)
 	}
 	return h, s.checkAudience(h)
 }

@@ -114,7 +114,8 @@ func Open(o Options) (*Store, error) {
 		options: o, disk: d, writeLock: newWriteLock(),
 		reports: map[fleet.ManifestKind]fleet.ManifestReport{},
 		keys:    keyset{},
-		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{}, floor: map[fleet.ManifestKind]manifest.Manifest{},
+		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{},
+		floor:     map[fleet.ManifestKind]manifest.Manifest{},
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.ManifestKeys}}
@@ -162,7 +163,9 @@ func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
 	}
 	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
-			for _, digests := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.substitutes), slices.Values(t.extraBlobs), slices.Values(t.rollbackBlobs)} {
+			for _, digests := range []iter.Seq[fleet.Digest]{
+				t.blobs(), maps.Values(t.substitutes), slices.Values(t.extraBlobs), slices.Values(t.rollbackBlobs),
+			} {
 				for d := range digests {
 					if !yield(d) {
 						return
@@ -189,12 +192,17 @@ func (s *Store) checkAudience(h manifest.Manifest) error {
 	if h.Node == s.options.Node || h.Node == "" && h.Group == s.options.Group {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrDenied, "manifest", "the manifest is for node %q or group %q, but this is node %s in group %s", h.Node, h.Group, s.options.Node, s.options.Group)
+	return fleet.NewError(fleet.ErrDenied, "manifest",
+		"the manifest is for node %q or group %q, but this is node %s in group %s", h.Node, h.Group, s.options.Node,
+		s.options.Group)
 }
 
 // record returns the state to persist.
 func (s *Store) record() record {
-	r := record{Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements(), Trust: s.trustBlob}
+	r := record{
+		Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements(),
+		Trust: s.trustBlob,
+	}
 	for _, kind := range slices.Sorted(slices.Values(fleet.ManifestKinds)) {
 		t := s.current[kind]
 		if t == nil {
@@ -283,7 +291,9 @@ func newMetrics(s *Store, t *observability.Telemetry) metrics {
 		}
 		samples := make([]observability.Sample, 0, len(snap.Versions))
 		for kind, v := range snap.Versions {
-			samples = append(samples, observability.Sample{Value: float64(v.Generation), Attrs: []attribute.KeyValue{attribute.String("kind", string(kind))}})
+			samples = append(samples, observability.Sample{
+				Value: float64(v.Generation), Attrs: []attribute.KeyValue{attribute.String("kind", string(kind))},
+			})
 		}
 		return samples
 	})

@@ -101,7 +101,9 @@ func (c *control) manifest(kind fleet.ManifestKind, generation uint64, bundles m
 		c.t.Fatal(err)
 	}
 	maps.Copy(c.blobs, tree.Blobs)
-	return c.sign(manifest.Manifest{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
+	return c.sign(manifest.Manifest{
+		Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root,
+	})
 }
 
 func (c *control) sign(h manifest.Manifest) fleet.SignedManifest {
@@ -138,7 +140,9 @@ func (c *control) certificate(tenant fleet.TenantID, host fleet.HostName, genera
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(int64(generation)), DNSNames: []string{string(host)}, NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(int64(generation)), DNSNames: []string{string(host)}, NotAfter: time.Now().Add(time.Hour),
+	}
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
 		c.t.Fatal(err)
@@ -191,7 +195,9 @@ func (c *control) apply(e edge, envelope *fleet.KeyEnvelope, manifests ...fleet.
 func hosts(tenant fleet.TenantID, names ...fleet.HostName) fleet.ConfigBundle {
 	b := fleet.ConfigBundle{Tenant: tenant}
 	for _, n := range names {
-		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: n, Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}}})
+		b.Hosts = append(b.Hosts, fleet.HostConfig{
+			Name: n, Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}},
+		})
 	}
 	return b
 }
@@ -199,7 +205,11 @@ func hosts(tenant fleet.TenantID, names ...fleet.HostName) fleet.ConfigBundle {
 func oneTenant(b any) map[fleet.TenantID]any { return map[fleet.TenantID]any{"acme": b} }
 
 func ruleset(pattern string) fleet.RulesetBundle {
-	return fleet.RulesetBundle{Tenant: "acme", Rules: []fleet.BundleRule{{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackVPatch}}}}
+	return fleet.RulesetBundle{
+		Tenant: "acme", Rules: []fleet.BundleRule{
+			{ID: "r1", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackVPatch}},
+		},
+	}
 }
 
 // lists returns a deny list with one address and a feed of one range.
@@ -211,13 +221,18 @@ func (c *control) lists(address, feed string) fleet.ListsBundle {
 	}
 	chunk := iplist.Split([]netip.Prefix{netip.MustParsePrefix(feed)})[0]
 	c.blobs[fleet.DigestOf(entries[0])], c.blobs[fleet.DigestOf(chunk)] = entries[0], chunk
-	return fleet.ListsBundle{Tenant: "acme", Entries: []fleet.Digest{fleet.DigestOf(entries[0])}, Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: []fleet.Digest{fleet.DigestOf(chunk)}}}}
+	return fleet.ListsBundle{
+		Tenant: "acme", Entries: []fleet.Digest{fleet.DigestOf(entries[0])},
+		Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: []fleet.Digest{fleet.DigestOf(chunk)}}},
+	}
 }
 
 // served summarizes the snapshot and certificate table for comparison.
 func served(e edge) map[string]any {
 	snap := e.Snapshot()
-	out := map[string]any{"certificates": e.table.Len(), "challenges": len(snap.Challenges), "validations": len(snap.Validations)}
+	out := map[string]any{
+		"certificates": e.table.Len(), "challenges": len(snap.Challenges), "validations": len(snap.Validations),
+	}
 	for name, h := range snap.Hosts {
 		out[string(name)] = []any{h.Tenant, h.Mode, h.Origins, h.Rules != nil}
 	}
@@ -235,7 +250,8 @@ func (c *control) applyAll(e edge) []fleet.ManifestReport {
 	certs := fleet.CertsBundle{
 		Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 5)},
 		Challenges: []fleet.BundleChallenge{
-			{Host: "new.example.com", Token: "tok", Response: "tok.print"}, {Host: "closed.example.com", Token: "tok2", Response: "tok2.print", Type: fleet.ChallengeTLSALPN01},
+			{Host: "new.example.com", Token: "tok", Response: "tok.print"},
+			{Host: "closed.example.com", Token: "tok2", Response: "tok2.print", Type: fleet.ChallengeTLSALPN01},
 		},
 	}
 	return c.apply(e, c.envelope(5),
@@ -262,7 +278,8 @@ func TestApply_SurvivesRestart(t *testing.T) {
 	}
 	want := served(e)
 	if want["config"] != uint64(1) || want["certificates"] != 1 || want["challenges"] != 1 || want["validations"] != 1 ||
-		want["on a list: 192.0.2.1"] != fleet.ListDeny || want["on a list: 198.51.100.7"] != fleet.ListDeny || want["on a list: 192.0.2.2"] != fleet.IPList("") {
+		want["on a list: 192.0.2.1"] != fleet.ListDeny || want["on a list: 198.51.100.7"] != fleet.ListDeny ||
+		want["on a list: 192.0.2.2"] != fleet.IPList("") {
 		t.Fatalf("served %v", want)
 	}
 	if _, ok := e.table.Lookup("api.example.com"); !ok {
@@ -280,7 +297,9 @@ func TestApply_SurvivesRestart(t *testing.T) {
 func TestApply_Idempotent(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	set := fleet.ManifestSet{Manifests: []fleet.SignedManifest{c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))}}
+	set := fleet.ManifestSet{
+		Manifests: []fleet.SignedManifest{c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))},
+	}
 	first := e.Apply(t.Context(), set, c.fetch)
 	snap, fetched := e.Snapshot(), len(c.fetched)
 	second := e.Apply(t.Context(), set, c.fetch)
@@ -319,9 +338,24 @@ func TestApply_RejectsBadManifest(t *testing.T) {
 		name, reason string
 		signed       fleet.SignedManifest
 	}{
-		{"signed by another cluster", "not signed", foreign.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
-		{"another group", "this is node edge-1", c.sign(manifest.Manifest{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
-		{"host in two tenants", "two tenants", c.manifest(fleet.ManifestConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
+		{
+			"signed by another cluster",
+			"not signed", foreign.manifest(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com"))),
+		},
+		{
+			"another group",
+			"this is node edge-1",
+			c.sign(manifest.Manifest{
+				Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2},
+				Root: fleet.DigestOf(nil),
+			}),
+		},
+		{
+			"host in two tenants",
+			"two tenants",
+			c.manifest(fleet.ManifestConfig, 2,
+				map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")}),
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -329,7 +363,8 @@ func TestApply_RejectsBadManifest(t *testing.T) {
 			c.applyAll(e)
 			before, snap := served(e), e.Snapshot()
 			reports := c.apply(e, nil, tt.signed)
-			if len(reports) != 1 || !strings.Contains(reports[0].Reason, tt.reason) || strings.Contains(reports[0].Reason, "\n") {
+			if len(reports) != 1 || !strings.Contains(reports[0].Reason, tt.reason) ||
+				strings.Contains(reports[0].Reason, "\n") {
 				t.Fatalf("reports %+v, want a reason with %q", reports, tt.reason)
 			}
 			if e.Snapshot() != snap {
@@ -349,7 +384,8 @@ func TestApply_RejectsOversizedBundle(t *testing.T) {
 	e := c.open(t.TempDir())
 	signed := c.manifest(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
 	huge := make([]byte, fleet.MaxBundleBytes+1)
-	reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, func(context.Context, fleet.Digest) ([]byte, error) { return huge, nil })
+	reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}},
+		func(context.Context, fleet.Digest) ([]byte, error) { return huge, nil })
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "limit") {
 		t.Errorf("reports %+v", reports)
 	}
@@ -397,7 +433,8 @@ func TestApply_FetchFailureIsTemporary(t *testing.T) {
 		t.Errorf("reports %+v", reports)
 	}
 	wrong := func(context.Context, fleet.Digest) ([]byte, error) { return []byte("something else"), nil }
-	if reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, wrong); len(reports) != 0 {
+	if reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}},
+		wrong); len(reports) != 0 {
 		t.Errorf("wrong digest: reports %+v", reports)
 	}
 	c.fetchErr = nil
@@ -409,7 +446,10 @@ func TestApply_FetchFailureIsTemporary(t *testing.T) {
 func TestApply_CertificatesWaitForGroupKey(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
-	certs := c.manifest(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)}}))
+	certs := c.manifest(fleet.ManifestCerts,
+		1, oneTenant(fleet.CertsBundle{
+			Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)},
+		}))
 	if reports := c.apply(e, c.envelope(5), certs); len(reports) != 0 {
 		t.Fatalf("reports %+v", reports)
 	}
@@ -419,7 +459,10 @@ func TestApply_CertificatesWaitForGroupKey(t *testing.T) {
 	// The next epoch's key arrives before its certificates and survives a restart.
 	c.apply(e, c.envelope(7))
 	e = c.open(dir)
-	next := c.manifest(fleet.ManifestCerts, 2, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)}}))
+	next := c.manifest(fleet.ManifestCerts,
+		2, oneTenant(fleet.CertsBundle{
+			Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)},
+		}))
 	if reports := c.apply(e, nil, next); len(reports) != 1 || reports[0].Reason != "" {
 		t.Errorf("reports %+v", reports)
 	}
@@ -429,7 +472,8 @@ func TestApply_ServesNewestCertificate(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	list := []fleet.BundleCert{c.certificate("acme", "api.example.com", 9, 5), c.certificate("acme", "api.example.com", 8, 5)}
-	c.apply(e, c.envelope(5), c.manifest(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
+	c.apply(e, c.envelope(5),
+		c.manifest(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
 	cert, ok := e.table.Lookup("api.example.com")
 	if !ok || cert.Leaf.SerialNumber.Int64() != 9 {
 		t.Errorf("serves %v", cert)
@@ -455,7 +499,8 @@ func TestApply_NoPlaintextKeysOnDisk(t *testing.T) {
 			return err
 		}
 		b, err := os.ReadFile(path)
-		if strings.Contains(string(b), string(der)) || strings.Contains(string(b), string(scalar)) || strings.Contains(string(b), "PRIVATE KEY") {
+		if strings.Contains(string(b), string(der)) || strings.Contains(string(b), string(scalar)) ||
+			strings.Contains(string(b), "PRIVATE KEY") {
 			t.Errorf("%s contains a private key", path)
 		}
 		if info, _ := d.Info(); info.Mode().Perm() != 0o600 {
@@ -482,7 +527,9 @@ func TestApply_FetchesOnlyChangedListChunks(t *testing.T) {
 		t.Errorf("fetched %v", fetched)
 	}
 	lists := e.Snapshot().Lists["acme"]
-	for a, want := range map[string]fleet.IPList{"192.0.2.1": "", "192.0.2.9": fleet.ListDeny, "198.51.100.1": fleet.ListDeny} {
+	for a, want := range map[string]fleet.IPList{
+		"192.0.2.1": "", "192.0.2.9": fleet.ListDeny, "198.51.100.1": fleet.ListDeny,
+	} {
 		if got := lists.List(netip.MustParseAddr(a), nil, time.Now()); got != want {
 			t.Errorf("%s is on %q, want %q", a, got, want)
 		}

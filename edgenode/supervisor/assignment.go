@@ -60,7 +60,8 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 
 // setState persists and reports the progress of the update.
 func (u *updater) setState(ctx context.Context, state fleet.SupervisorState, reason string) {
-	u.log.InfoContext(ctx, "release state changed", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
+	u.log.InfoContext(ctx, "release state changed", "release", u.disk.Journal().Assignment.Release, "state",
+		string(state), "reason", reason)
 	u.workers.updateJournal(func(j releases.Journal) releases.Journal { return j.WithState(state, reason, time.Now()) })
 	if !slices.Contains([]fleet.SupervisorState{fleet.SupervisorSwitching, fleet.SupervisorProbation}, state) {
 		u.disk.Sweep()
@@ -113,10 +114,13 @@ func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 		return err
 	}
 	if digest != a.Digest {
-		return fleet.NewError(fleet.ErrDenied, "digest", "release %s has descriptor %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
+		return fleet.NewError(fleet.ErrDenied, "digest",
+			"release %s has descriptor %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
 	}
 	if !descriptor.CanUpgradeFrom(j.Release) && !u.isAllowedRollback(ctx, j, a.Release) {
-		return fleet.NewError(fleet.ErrDenied, "upgrades_from", "release %s cannot replace the running release %s: update through one of %v", a.Release, j.Release, descriptor.UpgradesFrom)
+		return fleet.NewError(fleet.ErrDenied, "upgrades_from",
+			"release %s cannot replace the running release %s: update through one of %v", a.Release, j.Release,
+			descriptor.UpgradesFrom)
 	}
 	platform := runtime.GOOS + "/" + runtime.GOARCH
 	p, ok := descriptor.Binaries[platform]
@@ -151,7 +155,8 @@ func (u *updater) isAllowedRollback(ctx context.Context, j releases.Journal, rel
 		return true
 	}
 	running, _, err := u.client.Release(ctx, j.Release)
-	return err == nil && running.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
+	return err == nil && running.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 &&
+		fleet.CompareVersions(release, j.Release) < 0
 }
 
 // pollMetadata refreshes the release metadata and logs any failure.
@@ -195,7 +200,8 @@ func (u *updater) checkLoadsState(ctx context.Context, release string) error {
 		return err
 	}
 	if runningErr := u.runCheck(ctx, u.disk.Journal().Release); runningErr != nil {
-		u.log.WarnContext(ctx, "both the new and the running release failed to load the node's state", "release", release, "err", err, "runs", runningErr)
+		u.log.WarnContext(ctx, "both the new and the running release failed to load the node's state", "release",
+			release, "err", err, "runs", runningErr)
 		return nil
 	}
 	if err = u.runCheck(ctx, release); err == nil { // the running worker changed the state in the meantime
@@ -283,7 +289,8 @@ func (u *updater) reexec(ctx context.Context) {
 		err := u.workers.swap(ctx, swapRequest{reexec: true})
 		if !errors.Is(err, errDraining) {
 			if err != nil && ctx.Err() == nil {
-				u.log.ErrorContext(ctx, "failed to re-exec the release's supervisor; continuing with the current binary", "err", err)
+				u.log.ErrorContext(ctx,
+					"failed to re-exec the release's supervisor; continuing with the current binary", "err", err)
 			}
 			return
 		}

@@ -34,7 +34,8 @@ func newAPIClient(config *tls.Config) apiClient {
 	return apiClient{&http.Client{
 		Timeout: apiTimeout,
 		Transport: &http.Transport{
-			DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: 10 * time.Second,
+			DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config,
+			TLSHandshakeTimeout: 10 * time.Second,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
@@ -121,7 +122,8 @@ const stallTimeout = 30 * time.Second
 // newDownloadClient returns an HTTP client without an overall timeout.
 func newDownloadClient(config *tls.Config) *http.Client {
 	return &http.Client{Transport: &http.Transport{
-		DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: 10 * time.Second, IdleConnTimeout: 30 * time.Second,
+		DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config,
+		TLSHandshakeTimeout: 10 * time.Second, IdleConnTimeout: 30 * time.Second,
 	}}
 }
 
@@ -206,7 +208,8 @@ func (u *updater) get(ctx context.Context, address, path string, offset int64) (
 	}
 	part := "bytes " + strconv.FormatInt(offset, 10) + "-"
 	switch {
-	case res.StatusCode == http.StatusOK, res.StatusCode == http.StatusPartialContent && strings.HasPrefix(res.Header.Get("Content-Range"), part):
+	case res.StatusCode == http.StatusOK, res.StatusCode == http.StatusPartialContent &&
+		strings.HasPrefix(res.Header.Get("Content-Range"), part):
 		return res, nil
 	case res.StatusCode == http.StatusNotFound:
 		err = fleet.NewError(fleet.ErrNotFound, "file", "%s not found", path)

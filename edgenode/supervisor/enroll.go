@@ -93,7 +93,8 @@ func enroll(ctx context.Context, o Options) error {
 	backoff := retry.NewBackoff(enrollRetry, enrollRetryMax)
 	for {
 		request := fleet.EnrollRequest{
-			Token: token, Node: o.Config.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Config.Addresses, Sent: time.Now(),
+			Token: token, Node: o.Config.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Config.Addresses,
+			Sent:     time.Now(),
 			Software: buildinfo.Version,
 		}
 		var r fleet.EnrollResponse
@@ -102,7 +103,9 @@ func enroll(ctx context.Context, o Options) error {
 			return identity.Save(dir, keys, r)
 		}
 		if rejected, ok := errors.AsType[permanentError](err); ok {
-			return fmt.Errorf("the control plane rejected this node: %w (create a new token with `fleetctl node join-token` and restart edgesupervisor)", rejected)
+			return fmt.Errorf(
+				"the control plane rejected this node: %w (create a new token with `fleetctl node join-token` and "+
+					"restart edgesupervisor)", rejected)
 		}
 		wait := backoff.Next()
 		o.Telemetry.Logger.WarnContext(ctx, "failed to reach a member for enrollment; retrying", "after", wait, "err", err)
@@ -143,14 +146,16 @@ func (r renewer) run(ctx context.Context) {
 		}
 		if err := r.renew(ctx); err != nil {
 			wait := backoff.Next()
-			log.WarnContext(ctx, "failed to renew node certificate; retrying", "after", wait, "valid_until", leaf.NotAfter.UTC().Format(time.RFC3339), "err", err)
+			log.WarnContext(ctx, "failed to renew node certificate; retrying", "after", wait, "valid_until",
+				leaf.NotAfter.UTC().Format(time.RFC3339), "err", err)
 			if !sleepJittered(ctx, wait) {
 				return
 			}
 			continue
 		}
 		backoff.Reset()
-		log.InfoContext(ctx, "node certificate renewed", "valid_until", r.id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
+		log.InfoContext(ctx, "node certificate renewed", "valid_until",
+			r.id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 }
 
@@ -198,7 +203,8 @@ func (r renewer) renew(ctx context.Context) error {
 		return err
 	}
 	if resp.Node != trust.Node || resp.Cluster != trust.Cluster {
-		return fleet.NewError(fleet.ErrDenied, "identity", "the renewal response is for node %s of cluster %s", resp.Node, resp.Cluster)
+		return fleet.NewError(fleet.ErrDenied, "identity", "the renewal response is for node %s of cluster %s",
+			resp.Node, resp.Cluster)
 	}
 	if err := identity.Renew(dir, keyPEM, resp); err != nil {
 		return err
@@ -209,7 +215,9 @@ func (r renewer) renew(ctx context.Context) error {
 // addresses returns all learned, enrolled and configured API addresses in random order.
 func (r renewer) addresses() []string {
 	var out []string
-	for _, list := range [][]fleet.Endpoints{identity.LearnedMembers(r.options.Config.SessionDir()), identity.UsableMembers(r.id.Trust.Members)} {
+	for _, list := range [][]fleet.Endpoints{
+		identity.LearnedMembers(r.options.Config.SessionDir()), identity.UsableMembers(r.id.Trust.Members),
+	} {
 		for _, e := range list {
 			out = append(out, e.API)
 		}

@@ -181,7 +181,9 @@ func (p *fakeControlPlane) start() string {
 		p.t.Fatal(err)
 	}
 	s := httptest.NewUnstartedServer(p)
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: p.nodes.Pool()}
+	s.TLS = &tls.Config{
+		Certificates: []tls.Certificate{pair}, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: p.nodes.Pool(),
+	}
 	s.StartTLS()
 	p.t.Cleanup(s.Close)
 	return s.Listener.Addr().String()
@@ -206,7 +208,9 @@ func (h *testNode) run(ctx context.Context, token string) error {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	return supervisor.Run(ctx, supervisor.Options{Config: s, ConfigPath: h.cfg, Token: token, Telemetry: observability.Discard()})
+	return supervisor.Run(ctx, supervisor.Options{
+		Config: s, ConfigPath: h.cfg, Token: token, Telemetry: observability.Discard(),
+	})
 }
 
 func (h *testNode) identityDir() string { return filepath.Join(h.dir, "data", "identity") }
@@ -307,7 +311,8 @@ func TestEnroll_Rejected(t *testing.T) {
 			p.status, p.problem = tt.status, tt.problem
 			h := newTestNode(t, p.start())
 			err := h.run(t.Context(), p.token())
-			if err == nil || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), "fleetctl node join-token") {
+			if err == nil || !strings.Contains(err.Error(), tt.want) ||
+				!strings.Contains(err.Error(), "fleetctl node join-token") {
 				t.Errorf("got %v", err)
 			}
 			if _, err := identity.Open(h.identityDir()); !errors.Is(err, fs.ErrNotExist) {
@@ -333,7 +338,8 @@ func TestEnroll_MalformedToken(t *testing.T) {
 	for _, token := range []string{"", "efm1.a.b.c", "efn1.a.b", "efn1.a.b.zz", "hunter2-hunter2", strings.Repeat(".", 100)} {
 		h := newTestNode(t, "127.0.0.1:1")
 		err := h.run(t.Context(), token)
-		if err == nil || !strings.Contains(err.Error(), "join") || !strings.Contains(err.Error(), "fleetctl node join-token") {
+		if err == nil || !strings.Contains(err.Error(), "join") ||
+			!strings.Contains(err.Error(), "fleetctl node join-token") {
 			t.Errorf("%q: got %v", token, err)
 		}
 		if token != "" && len(token) > 5 && strings.Contains(err.Error(), token) {

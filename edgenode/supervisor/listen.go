@@ -61,7 +61,9 @@ func closeSockets(sockets []handoff.Socket) {
 // a worker exits during the lookup.
 const maxUnknownHolderRetries = 10
 
-func bind(ctx context.Context, field, address string, isWorker func(binary string) bool, deadline time.Time) (*os.File, error) {
+func bind(
+	ctx context.Context, field, address string, isWorker func(binary string) bool, deadline time.Time,
+) (*os.File, error) {
 	for unknown := 0; ; {
 		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 		if err == nil {
@@ -69,8 +71,9 @@ func bind(ctx context.Context, field, address string, isWorker func(binary strin
 		}
 		switch {
 		case errors.Is(err, syscall.EACCES):
-			return nil, fleet.NewError(fleet.ErrDenied, field, "%s: permission denied to listen on %s: ports below 1024 require CAP_NET_BIND_SERVICE (systemd: "+
-				"AmbientCapabilities=CAP_NET_BIND_SERVICE) or root", field, address)
+			return nil, fleet.NewError(fleet.ErrDenied, field,
+				"%s: permission denied to listen on %s: ports below 1024 require CAP_NET_BIND_SERVICE (systemd: "+
+					"AmbientCapabilities=CAP_NET_BIND_SERVICE) or root", field, address)
 		case !errors.Is(err, syscall.EADDRINUSE):
 			return nil, fleet.Invalid(field, "%s: cannot listen on %s: %v", field, address, err)
 		}
@@ -90,7 +93,8 @@ func bind(ctx context.Context, field, address string, isWorker func(binary strin
 		if pid != 0 {
 			by = fmt.Sprintf("by process %d (%s)", pid, binary)
 		}
-		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: %s is in use %s: stop it, or choose another address", field, address, by)
+		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: %s is in use %s: stop it, or choose another address",
+			field, address, by)
 	}
 }
 

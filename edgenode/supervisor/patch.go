@@ -29,7 +29,8 @@ func Patch(ctx context.Context, o Options, plan string) error {
 		return fleet.Invalid("patch.dir", "cannot create the directory: %v", err)
 	}
 	h := patch.Patcher{
-		Dir: s.Patch.Dir, System: systemOf(s), Stop: s.Patch.Stop, Start: s.Patch.Start, Reboot: s.Patch.Reboot, Log: o.Telemetry.Logger,
+		Dir: s.Patch.Dir, System: systemOf(s), Stop: s.Patch.Stop, Start: s.Patch.Start, Reboot: s.Patch.Reboot,
+		Log: o.Telemetry.Logger,
 		CheckServing: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
@@ -63,7 +64,8 @@ func applyRequestedPlan(ctx context.Context, o Options, h patch.Patcher) error {
 		for {
 			p, digest, err := fetchSignedPlan(ctx, o, r.Plan)
 			if err == nil && digest != r.Digest {
-				err = fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, expected %s", r.Plan, digest.Short(), r.Digest.Short())
+				err = fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, expected %s", r.Plan,
+					digest.Short(), r.Digest.Short())
 			}
 			permanent := errors.Is(err, fleet.ErrDenied) || errors.Is(err, fleet.ErrInvalid)
 			if err == nil || permanent || !time.Now().Before(r.Expires) || !sleepJittered(ctx, stageRetry) {
@@ -89,7 +91,10 @@ func fetchSignedPlan(ctx context.Context, o Options, name string) (p fleet.Patch
 	if err != nil {
 		return p, "", fleet.Invalid("updates_root_file", "cannot read the trust root for patch plans: %v", err)
 	}
-	u := updater{members: renewer{options: o, id: id}.addresses, downloads: newDownloadClient(mtls.ClientTLS(id.Source, id.API, "", nil))}
+	u := updater{
+		members:   renewer{options: o, id: id}.addresses,
+		downloads: newDownloadClient(mtls.ClientTLS(id.Source, id.API, "", nil)),
+	}
 	defer u.downloads.CloseIdleConnections()
 	c := release.Client{Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now}
 	if err := c.Refresh(ctx); err != nil {
@@ -114,9 +119,11 @@ func (u *updater) verifyPatchPlan(ctx context.Context, a fleet.Assignment) error
 	case err != nil:
 		return err
 	case digest != a.Digest:
-		return fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
+		return fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, but the assignment specifies %s",
+			a.Release, digest.Short(), a.Digest.Short())
 	case nodeOS != p.OS:
-		return fleet.NewError(fleet.ErrDenied, "os", "patch plan %s is for %s, but this node runs %s", a.Release, p.OS, nodeOS)
+		return fleet.NewError(fleet.ErrDenied, "os", "patch plan %s is for %s, but this node runs %s",
+			a.Release, p.OS, nodeOS)
 	}
 	return nil
 }
@@ -131,7 +138,9 @@ func (u *updater) requestPatch(ctx context.Context, a fleet.Assignment) {
 		return j.WithState(fleet.SupervisorSwitching, "", time.Now())
 	})
 	if err == nil { // the journal must record the patch so that it is resumed after a reboot
-		err = patch.Request{Plan: a.Release, Digest: a.Digest, AssignmentVersion: a.Version, Expires: a.Expires}.Write(u.patchRequestFile)
+		err = patch.Request{
+			Plan: a.Release, Digest: a.Digest, AssignmentVersion: a.Version, Expires: a.Expires,
+		}.Write(u.patchRequestFile)
 	}
 	if err != nil {
 		u.setState(ctx, fleet.SupervisorRejected, err.Error())
@@ -149,7 +158,9 @@ func (u *updater) awaitPatch(ctx context.Context, a fleet.Assignment) {
 		r := u.workers.system.Load().Patch
 		switch started := r.Assignment == a.Version; {
 		case !started && time.Now().After(a.Expires.Add(patchStartGrace)):
-			u.setState(ctx, fleet.SupervisorRejected, "the patch service did not start the plan: enable edgefleet-patch.path on this node and check the logs of edgefleet-patch.service")
+			u.setState(ctx, fleet.SupervisorRejected,
+				"the patch service did not start the plan: enable edgefleet-patch.path on this node and check the "+
+					"logs of edgefleet-patch.service")
 			return
 		case started && r.State == fleet.PatchFailed:
 			u.setState(ctx, fleet.SupervisorFailed, r.Reason)

@@ -31,12 +31,15 @@ func TestPatch_RequiresSignedPlan(t *testing.T) {
 		t.Fatal(err)
 	}
 	patch := func(plan string) error {
-		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: h.cfg, Telemetry: observability.Discard()}, plan)
+		return supervisor.Patch(t.Context(),
+			supervisor.Options{Config: s, ConfigPath: h.cfg, Telemetry: observability.Discard()}, plan)
 	}
 	if err := patch("july"); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "never signed") {
 		t.Errorf("unsigned plan: %v", err)
 	}
-	p.publisher.Plan(fleet.PatchPlan{Name: "july", Description: "a test", OS: "none 1", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "1"}}})
+	p.publisher.Plan(fleet.PatchPlan{
+		Name: "july", Description: "a test", OS: "none 1", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "1"}},
+	})
 	if err := patch("july"); err == nil || !strings.Contains(err.Error(), "the plan is for none 1, but this node runs") {
 		t.Errorf("plan for another OS: %v", err)
 	}
@@ -65,13 +68,17 @@ func TestPatch_AppliesAssignedPlan(t *testing.T) {
 		t.Fatal(err)
 	}
 	plan := func(name, version string) fleet.Digest {
-		return publisher.Plan(fleet.PatchPlan{Name: name, Description: "a test", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "liba", Version: version}}})
+		return publisher.Plan(fleet.PatchPlan{
+			Name: name, Description: "a test", OS: "debian 12",
+			Packages: []fleet.PackageVersion{{Name: "liba", Version: version}},
+		})
 	}
 	assign := func(name string, d fleet.Digest, step fleet.AssignmentStep) {
 		m.deliver(m.assignment(fleet.Assignment{Kind: fleet.ReleaseOSPatch, Release: name, Digest: d, Step: step}))
 	}
 	asRoot := func() error {
-		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: m.cfg, Telemetry: observability.Discard()}, "")
+		return supervisor.Patch(t.Context(),
+			supervisor.Options{Config: s, ConfigPath: m.cfg, Telemetry: observability.Discard()}, "")
 	}
 
 	there, missing := plan("there", "1.0"), plan("missing", "1.1")
@@ -98,7 +105,8 @@ func TestPatch_AppliesAssignedPlan(t *testing.T) {
 		t.Errorf("apply plan: %v", err)
 	}
 	m.supervise()
-	if r := m.waitState(fleet.SupervisorCommitted); r.System.Patch.Plan != "there" || r.System.Patch.State != fleet.PatchDone || r.Release != "" {
+	if r := m.waitState(fleet.SupervisorCommitted); r.System.Patch.Plan != "there" ||
+		r.System.Patch.State != fleet.PatchDone || r.Release != "" {
 		t.Errorf("report after the plan and a supervisor restart: %+v", r)
 	}
 

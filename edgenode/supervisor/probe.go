@@ -40,7 +40,8 @@ func (p *process) probe(ctx context.Context) error {
 			return fmt.Errorf("probe worker with %s: %w", check.name, err)
 		}
 		if status != check.status || check.body != "" && body != check.body {
-			return fleet.NewError(fleet.ErrUnavailable, "probe", "probe worker with %s: got status %d, want %d", check.name, status, check.status)
+			return fleet.NewError(fleet.ErrUnavailable, "probe", "probe worker with %s: got status %d, want %d",
+				check.name, status, check.status)
 		}
 	}
 	return nil

@@ -47,7 +47,9 @@ type process struct {
 }
 
 // launch starts a worker and monitors its messages.
-func launch(binary string, args []string, sockets []handoff.Socket, instance string, inbox *mailbox, log *slog.Logger) (*process, error) {
+func launch(
+	binary string, args []string, sockets []handoff.Socket, instance string, inbox *mailbox, log *slog.Logger,
+) (*process, error) {
 	cmd := exec.Command(binary, args...) // not CommandContext, which would kill the worker instead of draining it
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	// Use a separate process group, so Ctrl-C reaches only the supervisor, which then stops the worker gracefully.

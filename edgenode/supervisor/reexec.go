@@ -115,7 +115,8 @@ func (s reexecState) reexec(d *releases.Disk, args []string) error {
 		}
 	}
 	signal.Ignore(syscall.SIGHUP) // SIGHUP would kill the new binary before it installs its handler
-	err = syscall.Exec(binary, append([]string{filepath.Base(binary)}, args...), append(os.Environ(), reexecEnv+"="+string(text)))
+	err = syscall.Exec(binary, append([]string{filepath.Base(binary)}, args...),
+		append(os.Environ(), reexecEnv+"="+string(text)))
 	for _, fd := range fds {
 		err = errors.Join(err, setInheritable(fd, false))
 	}

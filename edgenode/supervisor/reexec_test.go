@@ -23,7 +23,8 @@ func (m *managed) publishWithSupervisor(version, supervisor string) fleet.Digest
 	b := fmt.Appendf(nil, "#!/bin/sh\n%s\n", supervisor)
 	p.Supervisor = &fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))}
 	return m.plane.publisher.Publish(fleet.NodeRelease{
-		Version: version, UpgradesFrom: []string{"1.1.*"}, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: p},
+		Version: version, UpgradesFrom: []string{"1.1.*"},
+		Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: p},
 	}, worker, b)
 }
 
@@ -51,7 +52,9 @@ func TestReexec_PreservesWorker(t *testing.T) {
 	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.2", Digest: m.publish("1.1.2"), Step: fleet.StepSwitch}))
 	m.waitState(fleet.SupervisorCommitted)
 	m.waitServing("1.1.2")
-	eventually(t, "the previous worker has exited", func() bool { return strings.Contains(p.logs(), "\"worker exited\" service=test release=1.1.1") })
+	eventually(t, "the previous worker has exited", func() bool {
+		return strings.Contains(p.logs(), "\"worker exited\" service=test release=1.1.1")
+	})
 }
 
 func TestReexec_RollsBackIfSupervisorExits(t *testing.T) {
@@ -59,7 +62,9 @@ func TestReexec_RollsBackIfSupervisorExits(t *testing.T) {
 	m, p := newManaged(t)
 	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch}))
 	m.waitState(fleet.SupervisorCommitted)
-	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.1", Digest: m.publishWithSupervisor("1.1.1", "exit 3"), Step: fleet.StepSwitch}))
+	m.deliver(m.assignment(fleet.Assignment{
+		Release: "1.1.1", Digest: m.publishWithSupervisor("1.1.1", "exit 3"), Step: fleet.StepSwitch,
+	}))
 	<-p.exited
 	m.supervise() // as systemd would
 	m.waitServing("1.1.0")

@@ -83,11 +83,14 @@ func Run(ctx context.Context, o Options) error {
 		}
 		return err
 	}
-	log.InfoContext(ctx, "loaded node identity", "node", string(id.Trust.Node), "group", string(id.Trust.Group), "region", string(id.Trust.Region),
+	log.InfoContext(ctx, "loaded node identity", "node", string(id.Trust.Node), "group", string(id.Trust.Group),
+		"region", string(id.Trust.Region),
 		"cluster", string(id.Trust.Cluster), "valid_until", id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	w := &workerManager{
-		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.DNSDrainDelay, drainTimeout: o.Config.DrainTimeout,
-		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Restarts, log: log, swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
+		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets,
+		leaveDNS: o.Config.DNSDrainDelay, drainTimeout: o.Config.DrainTimeout,
+		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Restarts, log: log,
+		swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
 		reexecState: inherited, sighup: sighup, hangTimeout: cmp.Or(o.HangTimeout, defaultHangTimeout),
 	}
 	w.adopted = inherited.adopt(w.inbox, log)
@@ -165,7 +168,8 @@ func lockDir(dir string) (*os.File, error) {
 	holder, readErr := io.ReadAll(io.LimitReader(f, 32))
 	err = errors.Join(err, readErr, f.Close())
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return nil, fleet.NewError(fleet.ErrConflict, "data_dir", "another edgesupervisor (process %s) is using %s: stop it, or configure a different data_dir",
+		return nil, fleet.NewError(fleet.ErrConflict, "data_dir",
+			"another edgesupervisor (process %s) is using %s: stop it, or configure a different data_dir",
 			strings.TrimSpace(string(holder)), dir)
 	}
 	return nil, fmt.Errorf("lock %s: %w", path, err)

@@ -47,10 +47,12 @@ type updater struct {
 func newUpdater(o Options, id *identity.Identity, w *workerManager, members func() []string) *updater {
 	config := mtls.ClientTLS(id.Source, id.API, "", nil)
 	u := &updater{
-		id: id, sessionDir: o.Config.SessionDir(), disk: w.disk, workers: w, configPath: o.ConfigPath, members: members, api: newAPIClient(config),
+		id: id, sessionDir: o.Config.SessionDir(), disk: w.disk, workers: w, configPath: o.ConfigPath, members: members,
+		api:       newAPIClient(config),
 		downloads: newDownloadClient(config), inbox: w.inbox, log: o.Telemetry.Logger,
 		system: systemOf(o.Config), patchRequestFile: o.Config.PatchRequestFile(),
-		noRootErr: fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot install releases: updates_root_file is not set in its configuration"),
+		noRootErr: fleet.NewError(fleet.ErrDenied, "updates_root_file",
+			"this node cannot install releases: updates_root_file is not set in its configuration"),
 	}
 	path := o.Config.UpdatesRootFile
 	if path == "" {
@@ -58,7 +60,8 @@ func newUpdater(o Options, id *identity.Identity, w *workerManager, members func
 	}
 	root, err := os.ReadFile(path)
 	if err != nil { // the node can still serve
-		u.noRootErr = fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot install releases: cannot read updates_root_file: %v", err)
+		u.noRootErr = fleet.NewError(fleet.ErrDenied, "updates_root_file",
+			"this node cannot install releases: cannot read updates_root_file: %v", err)
 		u.log.Error("updates are disabled", "err", u.noRootErr)
 		return u
 	}
@@ -130,7 +133,9 @@ func (u *updater) run(ctx context.Context) {
 }
 
 // acceptAssignment verifies the assignment in set and returns it if it requires new work.
-func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, next *fleet.Assignment, busy bool) *fleet.Assignment {
+func (u *updater) acceptAssignment(
+	ctx context.Context, set fleet.ManifestSet, next *fleet.Assignment, busy bool,
+) *fleet.Assignment {
 	if set.Incarnation != nil {
 		u.adoptIncarnation(ctx, *set.Incarnation)
 	}
@@ -140,7 +145,8 @@ func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, n
 	number, keys := u.incarnation()
 	a, err := manifest.VerifyAssignment(*set.Assignment, u.id.Trust.Node, keys)
 	if err == nil && a.Version.Incarnation != number {
-		err = fleet.NewError(fleet.ErrStale, "incarnation", "the assignment is from incarnation %d, but this node follows incarnation %d", a.Version.Incarnation, number)
+		err = fleet.NewError(fleet.ErrStale, "incarnation",
+			"the assignment is from incarnation %d, but this node follows incarnation %d", a.Version.Incarnation, number)
 	}
 	if err != nil {
 		u.log.WarnContext(ctx, "rejected assignment", "err", err)
@@ -153,7 +159,8 @@ func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, n
 	}
 	switch order := a.Version.Compare(seen); {
 	case order < 0:
-		u.log.WarnContext(ctx, "rejected stale assignment", "generation", a.Version.Generation, "latest_generation", seen.Generation)
+		u.log.WarnContext(ctx, "rejected stale assignment", "generation", a.Version.Generation, "latest_generation",
+			seen.Generation)
 		return nil
 	case order == 0 && (busy || next != nil || j.State != fleet.SupervisorStaging):
 		return nil // every member response repeats the current assignment

@@ -44,7 +44,10 @@ func newManagedBy(t *testing.T, publisher *releasetest.Publisher, root string, l
 	t.Helper()
 	p := newFakeControlPlane(t)
 	p.publisher = publisher
-	m := &managed{testNode: newTestNode(t, p.start(), append(lines, "poll_interval: 1s", "updates_root_file: "+root)...).enrolledBy(p), plane: p}
+	m := &managed{
+		testNode: newTestNode(t, p.start(),
+			append(lines, "poll_interval: 1s", "updates_root_file: "+root)...).enrolledBy(p), plane: p,
+	}
 	m.deliver(fleet.ManifestSet{})
 	return m, m.supervise()
 }
@@ -152,18 +155,42 @@ func TestUpdate_FaultyReleaseIsNotCommitted(t *testing.T) {
 		wantReason    string
 	}{
 		{"unknown release", "1.2.0", func(a *fleet.Assignment) { a.Release = "9.9.9" }, fleet.SupervisorRejected, "9.9.9"},
-		{"digest mismatch", "1.2.1", func(a *fleet.Assignment) { a.Digest = first }, fleet.SupervisorRejected, "the assignment specifies"},
-		{"withdrawn", "1.2.2", func(*fleet.Assignment) { m.plane.publisher.Withdraw("1.2.2") }, fleet.SupervisorRejected, "1.2.2"},
+		{
+			"digest mismatch", "1.2.1", func(a *fleet.Assignment) { a.Digest = first }, fleet.SupervisorRejected,
+			"the assignment specifies",
+		},
+		{
+			"withdrawn", "1.2.2", func(*fleet.Assignment) { m.plane.publisher.Withdraw("1.2.2") },
+			fleet.SupervisorRejected, "1.2.2",
+		},
 		{"no upgrade edge", "1.2.3", func(a *fleet.Assignment) {
 			b, _ := workerScript(t, "2.0.0")
 			a.Release, a.Digest = "2.0.0", m.plane.publisher.Release("2.0.0", b, "1.9.*")
 		}, fleet.SupervisorRejected, "cannot replace the running release 1.1.0"},
-		{"cannot load state", "1.2.4", func(*fleet.Assignment) { m.setFlag("unloadable1.2.4") }, fleet.SupervisorRejected, "failed to load"},
-		{"exits at startup", "1.2.5", func(*fleet.Assignment) { m.setFlag("hold1.2.5") }, fleet.SupervisorRejected, "before it was ready"},
-		{"never ready", "1.2.10", func(*fleet.Assignment) { m.setFlag("hang1.2.10") }, fleet.SupervisorRejected, "not ready in time"},
-		{"does not block attacks", "1.2.6", func(*fleet.Assignment) { m.setFlag("open1.2.6") }, fleet.SupervisorRejected, "attack request"},
-		{"does not respond to clients", "1.2.9", func(*fleet.Assignment) { m.setFlag("mute1.2.9") }, fleet.SupervisorReverted, "no response on the https listener"},
-		{"cannot reach control plane", "1.2.7", func(*fleet.Assignment) { m.setFlag("deaf1.2.7") }, fleet.SupervisorReverted, "cannot reach"},
+		{
+			"cannot load state", "1.2.4", func(*fleet.Assignment) { m.setFlag("unloadable1.2.4") },
+			fleet.SupervisorRejected, "failed to load",
+		},
+		{
+			"exits at startup", "1.2.5", func(*fleet.Assignment) { m.setFlag("hold1.2.5") }, fleet.SupervisorRejected,
+			"before it was ready",
+		},
+		{
+			"never ready", "1.2.10", func(*fleet.Assignment) { m.setFlag("hang1.2.10") }, fleet.SupervisorRejected,
+			"not ready in time",
+		},
+		{
+			"does not block attacks", "1.2.6", func(*fleet.Assignment) { m.setFlag("open1.2.6") },
+			fleet.SupervisorRejected, "attack request",
+		},
+		{
+			"does not respond to clients", "1.2.9", func(*fleet.Assignment) { m.setFlag("mute1.2.9") },
+			fleet.SupervisorReverted, "no response on the https listener",
+		},
+		{
+			"cannot reach control plane", "1.2.7", func(*fleet.Assignment) { m.setFlag("deaf1.2.7") },
+			fleet.SupervisorReverted, "cannot reach",
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -177,7 +204,9 @@ func TestUpdate_FaultyReleaseIsNotCommitted(t *testing.T) {
 		})
 	}
 	t.Run("crashes on probation", func(t *testing.T) {
-		m.deliver(m.assignment(fleet.Assignment{Release: "1.2.8", Digest: m.publish("1.2.8"), Step: fleet.StepSwitch, Probation: 60}))
+		m.deliver(m.assignment(fleet.Assignment{
+			Release: "1.2.8", Digest: m.publish("1.2.8"), Step: fleet.StepSwitch, Probation: 60,
+		}))
 		m.waitState(fleet.SupervisorProbation)
 		m.waitServing("1.2.8")
 		if _, err := m.get("/crash"); err == nil {
@@ -211,8 +240,11 @@ func TestUpdate_RollbackIsLimitedToOneStep(t *testing.T) {
 		{"1.1.4", fleet.SupervisorRejected},
 		{"1.3.0", fleet.SupervisorCommitted},
 	} {
-		m.deliver(m.assignment(fleet.Assignment{Release: step.release, Digest: digests[step.release], Step: fleet.StepSwitch, Probation: 1}))
-		if r := m.waitState(step.state); step.state == fleet.SupervisorRejected && !strings.Contains(r.Reason, "cannot replace") {
+		m.deliver(m.assignment(fleet.Assignment{
+			Release: step.release, Digest: digests[step.release], Step: fleet.StepSwitch, Probation: 1,
+		}))
+		if r := m.waitState(step.state); step.state == fleet.SupervisorRejected && !strings.Contains(r.Reason,
+			"cannot replace") {
 			t.Errorf("unexpected report %+v", r)
 		}
 	}
@@ -234,7 +266,9 @@ func TestUpdate_ExpiredMetadataAllowsOnlyRollback(t *testing.T) {
 	}
 	switchTo := func(version string, state fleet.SupervisorState) fleet.SupervisorReport {
 		t.Helper()
-		m.deliver(m.assignment(fleet.Assignment{Release: version, Digest: digests[version], Step: fleet.StepSwitch, Probation: 1}))
+		m.deliver(m.assignment(fleet.Assignment{
+			Release: version, Digest: digests[version], Step: fleet.StepSwitch, Probation: 1,
+		}))
 		return m.waitState(state)
 	}
 	switchTo("1.1.0", fleet.SupervisorCommitted)
@@ -293,7 +327,9 @@ func TestUpdate_CommitsDuringControlPlaneOutage(t *testing.T) {
 
 func TestUpdate_CrashOnProbationRollsBack(t *testing.T) {
 	m, p := newManaged(t)
-	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch, Probation: 60}))
+	m.deliver(m.assignment(fleet.Assignment{
+		Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch, Probation: 60,
+	}))
 	m.waitState(fleet.SupervisorProbation)
 	late := m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.2.0"), Step: fleet.StepStage}) // not delivered yet
 	m.generation--
@@ -308,7 +344,9 @@ func TestUpdate_CrashOnProbationRollsBack(t *testing.T) {
 	m.deliver(m.assignment(fleet.Assignment{Step: fleet.StepCancel}))
 	m.waitState("")
 	m.deliver(late)
-	eventually(t, "the stale assignment is rejected", func() bool { return strings.Contains(p.logs(), "rejected stale assignment") })
+	eventually(t, "the stale assignment is rejected", func() bool {
+		return strings.Contains(p.logs(), "rejected stale assignment")
+	})
 }
 
 func TestUpdate_SupervisorPollsDirectly(t *testing.T) {
@@ -378,11 +416,18 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 		{"withdrawn release", "withdrawn", func(releasetest.Compromise) map[string][]byte { return nil }},
 		{"tampered binary", "does not match the released binary", func(l releasetest.Compromise) map[string][]byte {
 			b, _ := workerScript(t, "1.1.2")
-			a.Release, a.Digest, l.Contents[fleet.DigestOf(b)] = "1.1.2", next, bytes.ReplaceAll(b, []byte("1.1.2"), []byte("6.6.6"))
+			a.Release, a.Digest, l.Contents[fleet.DigestOf(b)] = "1.1.2", next, bytes.ReplaceAll(b, []byte("1.1.2"),
+				[]byte("6.6.6"))
 			return nil
 		}},
-		{"rollback", "inconsistent with the trusted metadata", func(releasetest.Compromise) map[string][]byte { return old.Files(old.Online) }},
-		{"re-signed rollback", "inconsistent with the trusted metadata", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 10) }},
+		{
+			"rollback", "inconsistent with the trusted metadata",
+			func(releasetest.Compromise) map[string][]byte { return old.Files(old.Online) },
+		},
+		{
+			"re-signed rollback", "inconsistent with the trusted metadata",
+			func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 10) },
+		},
 		{"unsigned release", "too few authorized signatures", func(l releasetest.Compromise) map[string][]byte {
 			return signed(withUnsignedRelease(t, l.Repository, &a), 10)
 		}},
@@ -395,13 +440,18 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 			}
 			return files
 		}},
-		{"fast-forward", "from the future", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 1<<40) }},
+		{
+			"fast-forward", "from the future",
+			func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 1<<40) },
+		},
 	} {
 		a = fleet.Assignment{Release: "1.1.1", Digest: withdrawn, Step: fleet.StepSwitch}
 		p.Forge(tt.attack)
 		logOffset := len(supervisor.logs())
 		m.deliver(m.assignment(a))
-		eventually(t, "rejection of "+tt.name, func() bool { return strings.Contains(supervisor.logs()[logOffset:], tt.wantLog) })
+		eventually(t, "rejection of "+tt.name, func() bool {
+			return strings.Contains(supervisor.logs()[logOffset:], tt.wantLog)
+		})
 		if a.Digest == next {
 			m.waitState(fleet.SupervisorStaging) // retried, because another member may have the real binary
 		} else {
@@ -415,7 +465,10 @@ func TestUpdate_CompromisedControlPlane(t *testing.T) {
 func withUnsignedRelease(t *testing.T, r release.Repository, a *fleet.Assignment) release.Repository {
 	t.Helper()
 	worker := fleet.Content{Digest: fleet.DigestOf([]byte("x")), Size: 1}
-	r, err := r.Add(fleet.NodeRelease{Version: "6.6.6", UpgradesFrom: []string{"1.1.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: worker}}}, time.Now().Add(time.Hour))
+	r, err := r.Add(fleet.NodeRelease{
+		Version: "6.6.6", UpgradesFrom: []string{"1.1.*"},
+		Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: worker}},
+	}, time.Now().Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -194,7 +194,8 @@ func (w *workerManager) load(ctx context.Context, release string, timeout time.D
 	if err != nil {
 		return nil, err
 	}
-	p, err := launch(binary, w.args, w.sockets, fmt.Sprintf("%s-%d", w.instance, w.replacements), w.inbox, w.log.With("release", release))
+	p, err := launch(binary, w.args, w.sockets, fmt.Sprintf("%s-%d", w.instance, w.replacements), w.inbox,
+		w.log.With("release", release))
 	if err != nil {
 		return nil, err
 	}
@@ -234,7 +235,8 @@ func (w *workerManager) report() fleet.SupervisorReport {
 	j := w.disk.Journal()
 	r := fleet.SupervisorReport{
 		Version: buildinfo.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
-		Assignment: j.Assignment.Version, State: j.State, Since: j.Since, Reason: j.Reason[:min(len(j.Reason), maxReasonBytes)],
+		Assignment: j.Assignment.Version, State: j.State, Since: j.Since,
+		Reason: j.Reason[:min(len(j.Reason), maxReasonBytes)],
 	}
 	if s := w.system.Load(); s != nil {
 		r.System = *s

@@ -239,7 +239,8 @@ func TestRun_RejectsSecondSupervisor(t *testing.T) {
 	h.supervise()
 	h.pid()
 	err := h.run(t.Context(), "")
-	if err == nil || !strings.Contains(err.Error(), "another edgesupervisor (process ") || fleet.KindOf(err).Name != "conflict" {
+	if err == nil || !strings.Contains(err.Error(), "another edgesupervisor (process ") ||
+		fleet.KindOf(err).Name != "conflict" {
 		t.Errorf("got %v", err)
 	}
 }
@@ -263,7 +264,8 @@ func TestListen_ReportsPortHolder(t *testing.T) {
 	defer func() { _ = l.Close() }()
 	err = h.run(t.Context(), "")
 	// This process has the port and is also the worker binary, so the supervisor waits for the drain timeout first.
-	if err == nil || !strings.Contains(err.Error(), "http_listen: "+h.http+" is in use by process "+strconv.Itoa(os.Getpid())) {
+	if err == nil ||
+		!strings.Contains(err.Error(), "http_listen: "+h.http+" is in use by process "+strconv.Itoa(os.Getpid())) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -283,7 +285,8 @@ func TestListen_WaitsForUnknownHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(syscall.Sendmsg(pair[0], []byte{0}, syscall.UnixRights(int(f.Fd())), nil, 0), f.Close(), l.Close()); err != nil {
+	if err := errors.Join(syscall.Sendmsg(pair[0], []byte{0}, syscall.UnixRights(int(f.Fd())), nil, 0), f.Close(),
+		l.Close()); err != nil {
 		t.Fatal(err)
 	}
 	time.AfterFunc(300*time.Millisecond, func() { _ = errors.Join(syscall.Close(pair[0]), syscall.Close(pair[1])) })

@@ -21,7 +21,8 @@ func (e *endpoint) take(method, path string) fleet.EndpointUsage {
 		}
 	}
 	slices.SortFunc(out.Parameters, func(a, b fleet.ParameterUsage) int {
-		return cmp.Or(cmp.Compare(b.Requests(), a.Requests()), strings.Compare(request.PointString(a.Point), request.PointString(b.Point)))
+		return cmp.Or(cmp.Compare(b.Requests(), a.Requests()),
+			strings.Compare(request.PointString(a.Point), request.PointString(b.Point)))
 	})
 	out.Parameters = out.Parameters[:min(len(out.Parameters), fleet.MaxEndpointParameters)]
 	return out

@@ -143,7 +143,9 @@ func (p *pathNode) endpoint(method string) *endpoint {
 	return p.endpoints[method]
 }
 
-var knownMethods = map[string]bool{"GET": true, "HEAD": true, "POST": true, "PUT": true, "PATCH": true, "DELETE": true, "OPTIONS": true}
+var knownMethods = map[string]bool{
+	"GET": true, "HEAD": true, "POST": true, "PUT": true, "PATCH": true, "DELETE": true, "OPTIONS": true,
+}
 
 // walk visits p and its descendants.
 func (p *pathNode) walk(path string, visit func(string, *pathNode)) {

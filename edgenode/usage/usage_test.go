@@ -32,8 +32,10 @@ func (c traffic) send(client int, method, uri, contentType, body string) {
 	}
 	c.Count(usage.Request{
 		Tenant: "acme", Host: "shop.example.com", Client: netip.AddrFrom4([4]byte{203, 0, byte(client >> 8), byte(client)}),
-		Parsed: request.Parse(request.Input{Method: method, Host: "shop.example.com", URI: uri, Header: h, Body: []byte(body)}, request.Limits{}),
-		Masks:  func() *mask.Set { return c.masks },
+		Parsed: request.Parse(request.Input{
+			Method: method, Host: "shop.example.com", URI: uri, Header: h, Body: []byte(body),
+		}, request.Limits{}),
+		Masks: func() *mask.Set { return c.masks },
 	})
 }
 
@@ -59,7 +61,8 @@ func TestCounter_ReportsEndpoints(t *testing.T) {
 	c := newTraffic()
 	for client := range 4 {
 		c.send(client, "GET", fmt.Sprintf("/v1/users/%d/orders?page=%d&q=red+tea&sort=name", 1000+client, client), "", "")
-		c.send(client, "POST", "/login", "application/json", `{"user":"ann","roles":["a","b"],"device":{"name":"x y"},"age":17}`)
+		c.send(client, "POST", "/login", "application/json",
+			`{"user":"ann","roles":["a","b"],"device":{"name":"x y"},"age":17}`)
 	}
 	want := []string{
 		"POST /login 4 header.X-LICENSE-KEY:0/4/0 post.json_doc.hash.age:4/0/0 post.json_doc.hash.device.hash.name:0/0/4 post.json_doc.hash.roles:0/4/0 post.json_doc.hash.user:0/4/0",
@@ -116,17 +119,22 @@ func TestCounter_RequiresMinClients(t *testing.T) {
 func TestCounter_HidesValues(t *testing.T) {
 	c := newTraffic()
 	var err error
-	if c.masks, err = mask.Compile([]fleet.BundleRule{{ID: "m", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"path", "1"}}}}}, nil); err != nil {
+	if c.masks, err = mask.Compile([]fleet.BundleRule{
+		{ID: "m", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"path", "1"}}}},
+	}, nil); err != nil {
 		t.Fatal(err)
 	}
 	for client := range 3 {
 		for _, path := range []string{
-			"/a/4711", "/a/550e8400-e29b-41d4-a716-446655440000", "/a/bob@example.com", "/a/hidden/x", "/a/2026-12-01", "/a/%73ecret", "/a/" + strings.Repeat("z", 50),
+			"/a/4711", "/a/550e8400-e29b-41d4-a716-446655440000", "/a/bob@example.com", "/a/hidden/x", "/a/2026-12-01",
+			"/a/%73ecret", "/a/" + strings.Repeat("z", 50),
 		} {
 			c.send(client, "GET", path+"?bob@example.com=1&x99999=1&fine=1", "", "")
 		}
 	}
-	want := []string{"GET /a/* 18 get.fine:18/0/0 header.X-LICENSE-KEY:0/18/0", "GET /a/*/x 3 get.fine:3/0/0 header.X-LICENSE-KEY:0/3/0"}
+	want := []string{
+		"GET /a/* 18 get.fine:18/0/0 header.X-LICENSE-KEY:0/18/0", "GET /a/*/x 3 get.fine:3/0/0 header.X-LICENSE-KEY:0/3/0",
+	}
 	if diff := cmp.Diff(want, c.report(t)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -167,9 +175,15 @@ func TestCounter_BoundedSize(t *testing.T) {
 
 func BenchmarkCount(b *testing.B) {
 	c := newTraffic()
-	r := request.Parse(request.Input{Method: "GET", Host: "shop.example.com", URI: "/v1/users/17/orders?page=3&q=red+tea&sort=name", Header: http.Header{"Accept": {"*/*"}, "User-Agent": {"Mozilla/5.0"}}}, request.Limits{})
+	r := request.Parse(request.Input{
+		Method: "GET", Host: "shop.example.com", URI: "/v1/users/17/orders?page=3&q=red+tea&sort=name",
+		Header: http.Header{"Accept": {"*/*"}, "User-Agent": {"Mozilla/5.0"}},
+	}, request.Limits{})
 	b.ReportAllocs()
 	for b.Loop() {
-		c.Count(usage.Request{Tenant: "acme", Host: "shop.example.com", Client: netip.AddrFrom4([4]byte{203, 0, 113, 1}), Parsed: r, Masks: func() *mask.Set { return c.masks }})
+		c.Count(usage.Request{
+			Tenant: "acme", Host: "shop.example.com", Client: netip.AddrFrom4([4]byte{203, 0, 113, 1}), Parsed: r,
+			Masks: func() *mask.Set { return c.masks },
+		})
 	}
 }

@@ -67,14 +67,16 @@ func compile(o Options, c managed.Content) (coraza.WAF, error) {
 	// Coraza treats a body that reaches its limit as partial, and runs the rules at once. addBody applies the real
 	// limit.
 	bodyLimit := o.BodyLimit + 1
-	config := coraza.NewWAFConfig().WithRootFS(ruleFS(c.Files)).WithDirectives(fmt.Sprintf(directives, bodyLimit, uploadDir(), maxArguments) + seclang(c, o.Setup))
+	config := coraza.NewWAFConfig().WithRootFS(ruleFS(c.Files)).WithDirectives(fmt.Sprintf(directives, bodyLimit,
+		uploadDir(), maxArguments) + seclang(c, o.Setup))
 	w, err := coraza.NewWAF(experimental.WAFConfigWithRuleObserver(config, func(r types.RuleMetadata) { // not called for the links of a chain
 		if r.ID() == 0 && r.SecMark() == "" {
 			withoutID = append(withoutID, r.Raw())
 		}
 	}))
 	if err == nil && len(withoutID) > 0 {
-		err = fmt.Errorf("%d rules have no id, so a kill switch cannot disable them: add id:NUMBER to the actions of %s", len(withoutID), withoutID[0])
+		err = fmt.Errorf("%d rules have no id, so a kill switch cannot disable them: add id:NUMBER to the actions of %s",
+			len(withoutID), withoutID[0])
 	}
 	return w, err
 }
@@ -165,7 +167,8 @@ func addHeaders(tx types.Transaction, req request.Input) {
 	}
 	tx.SetServerName(req.Host)
 	// net/http removes this header. Without it, a body of unknown length looks like a protocol error.
-	if len(req.Body) > 0 && req.Proto == "HTTP/1.1" && req.Header.Get("Content-Length") == "" && req.Header.Get("Transfer-Encoding") == "" {
+	if len(req.Body) > 0 && req.Proto == "HTTP/1.1" && req.Header.Get("Content-Length") == "" &&
+		req.Header.Get("Transfer-Encoding") == "" {
 		tx.AddRequestHeader("Transfer-Encoding", "chunked")
 	}
 }
@@ -246,7 +249,8 @@ func mediaType(h http.Header) string {
 
 func parsedByCoraza(kind string) bool {
 	switch kind {
-	case "application/x-www-form-urlencoded", "multipart/form-data", "text/xml", "application/xml", "application/soap+xml", "application/json", "text/json":
+	case "application/x-www-form-urlencoded", "multipart/form-data", "text/xml", "application/xml",
+		"application/soap+xml", "application/json", "text/json":
 		return true
 	}
 	return strings.HasPrefix(kind, "application/") && strings.HasSuffix(kind, "+json")
@@ -255,7 +259,9 @@ func parsedByCoraza(kind string) bool {
 // collectResult reads the score and the matches of tx. If truncated is set, Coraza saw only a prefix of the body and
 // parse errors are ignored. isForm reports that the arguments are form fields, which, unlike JSON leaves, never
 // legitimately reach the argument limit.
-func (e *Engine) collectResult(ctx context.Context, in Input, tx types.Transaction, truncated, isForm bool) (crsResult, error) {
+func (e *Engine) collectResult(
+	ctx context.Context, in Input, tx types.Transaction, truncated, isForm bool,
+) (crsResult, error) {
 	state, ok := tx.(plugintypes.TransactionState)
 	if !ok {
 		return crsResult{}, fmt.Errorf("the transaction is a %T and has no variables", tx)

@@ -163,7 +163,9 @@ func isApplicationHeader(name string) bool {
 }
 
 // protocolHeaders start with X- but are not application headers.
-var protocolHeaders = []string{"X-FORWARDED-FOR", "X-FORWARDED-HOST", "X-FORWARDED-PROTO", "X-REQUESTED-WITH", "X-CSRF-TOKEN", "X-XSRF-TOKEN"}
+var protocolHeaders = []string{
+	"X-FORWARDED-FOR", "X-FORWARDED-HOST", "X-FORWARDED-PROTO", "X-REQUESTED-WITH", "X-CSRF-TOKEN", "X-XSRF-TOKEN",
+}
 
 // decodedValue returns the value that addDecodedArguments added under name.
 func decodedValue(r *request.Request, name string) ([]request.Value, bool) {

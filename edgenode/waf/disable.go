@@ -92,7 +92,8 @@ const maxTargets = 256
 // does not distinguish query arguments from body arguments.
 func sameNameValues(r *request.Request, d types.MatchData) []request.Value {
 	switch d.Variable() {
-	case variables.Args, variables.ArgsGet, variables.ArgsPost, variables.ArgsNames, variables.ArgsGetNames, variables.ArgsPostNames:
+	case variables.Args, variables.ArgsGet, variables.ArgsPost, variables.ArgsNames, variables.ArgsGetNames,
+		variables.ArgsPostNames:
 		return append(arguments(r, "get", d.Key()), arguments(r, "post", d.Key())...)
 	case variables.RequestHeaders, variables.RequestHeadersNames:
 		return r.At(fleet.Point{{"header", d.Key()}})
@@ -124,7 +125,8 @@ func (f *findings) matchPatches(r *request.Request) {
 		}
 		seen[id] = true
 		f.patches = append(f.patches, evidence{
-			kind: fleet.AttackVPatch, rule: fleet.MatchedRule{ID: string(id), Message: message, Severity: "critical"}, match: e.match,
+			kind: fleet.AttackVPatch, rule: fleet.MatchedRule{ID: string(id), Message: message, Severity: "critical"},
+			match: e.match,
 		})
 	}
 }

@@ -57,7 +57,9 @@ func (f findings) evidence(r *request.Request) []evidence {
 		}
 		all = append(all, evidence{
 			kind: m.Type, rule: fleet.MatchedRule{ID: string(m.Rule), Message: m.Message, Severity: severity},
-			match: mask.Match{Values: []request.Value{{Point: m.Point, Name: m.Parameter, Value: m.Value}}, Fragment: m.Payload}, experimental: m.Experimental,
+			match: mask.Match{
+				Values: []request.Value{{Point: m.Point, Name: m.Parameter, Value: m.Value}}, Fragment: m.Payload,
+			}, experimental: m.Experimental,
 		})
 	}
 	for _, m := range f.crs.matches {
@@ -77,9 +79,11 @@ func buildEvents(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Ev
 	m := masks.Apply(in.Request)
 	req := in.Request.Input()
 	common := fleet.Event{
-		Tenant: in.Tenant, Host: in.Host, Mode: in.Mode, Score: f.crs.score, Status: fleet.Monitored, MaskedPoints: m.Points(),
-		Method: truncate(m.String(req.Method), maxShortText), Protocol: truncate(m.String(req.Proto), maxShortText),
-		Path: truncate(m.Path(rawPath(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(), ClientPort: in.ClientAddr.Port(),
+		Tenant: in.Tenant, Host: in.Host, Mode: in.Mode, Score: f.crs.score, Status: fleet.Monitored,
+		MaskedPoints: m.Points(),
+		Method:       truncate(m.String(req.Method), maxShortText), Protocol: truncate(m.String(req.Proto), maxShortText),
+		Path: truncate(m.Path(rawPath(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(),
+		ClientPort: in.ClientAddr.Port(),
 	}
 	if blocked {
 		common.Status = fleet.Blocked

@@ -64,7 +64,9 @@ func inReferer(layout string) placement {
 
 func inField(name, layout string) placement {
 	return func(a string) testRequest {
-		return testRequest{method: "POST", uri: "/", contentType: form, body: url.Values{name: {fmt.Sprintf(layout, a)}}.Encode()}
+		return testRequest{
+			method: "POST", uri: "/", contentType: form, body: url.Values{name: {fmt.Sprintf(layout, a)}}.Encode(),
+		}
 	}
 }
 
@@ -98,22 +100,31 @@ func TestEvent_ShowsAttackWithoutSecret(t *testing.T) {
 		"encoded brackets in a Referer": inReferer("https://shop.example/cb?user%5Bpassword%5D=" + planted + "&q=%s"),
 		"code in a Referer":             inReferer("https://shop.example/cb?code=" + planted + "&q=%s"),
 		"key in a Referer":              inReferer("https://shop.example/cb?q=%s&key=" + planted),
-		"signature in a Referer":        inReferer("https://shop.example/cb?X-Amz-Signature=" + planted + "&session=" + planted + "&q=%s"),
-		"token in a Referer":            inReferer("https://shop.example/cb?access_token=" + planted + "&q=%s"),
-		"fragment of a Referer":         inReferer("https://shop.example/cb#code=" + planted + "&q=%s"),
-		"path of a Referer":             inReferer("https://shop.example/reset/" + planted + "?q=%s"),
-		"XML in a form":                 inField("doc", "<r><password>"+planted+"</password><q>%s</q></r>"),
-		"XML in JSON":                   inJSON("doc", "<r><note>"+planted+"</note><q>%s</q></r>"),
-		"XML name attribute":            inBody("text/xml", `<r><field name="password">`+planted+"</field><q>%s</q></r>"),
-		"XML name element":              inBody("text/xml", "<r><name>password</name><value>"+planted+"</value><name>q</name><value>%s</value></r>"),
-		"XML neighbor":                  inBody("text/xml", "<r><memo>"+planted+"</memo><transactionKey>"+planted+"s</transactionKey><q>%s</q></r>"),
-		"SOAP":                          inBody("application/soap+xml", `<s:Envelope xmlns:s="urn:s"><s:Body><s:Password>`+planted+"</s:Password><q>%s</q></s:Body></s:Envelope>"),
-		"JSON pairs in a form":          inField("d", `[{"name":"password","value":"`+planted+`"},{"name":"q","value":"%s"}]`),
-		"nested JSON":                   inBody("application/json", `{"a":{"password":"`+planted+`"},"q":"%s `+planted+`"}`),
-		"GraphQL argument":              inBody("application/json", `{"query":"mutation{login(password:\"`+planted+`\",q:\"%s\"){id}}"}`),
-		"GraphQL neighbor variable":     inBody("application/json", `{"query":"mutation($p:String,$q:String){login(password:$p,q:$q){id}}","variables":{"p":"`+planted+`","q":"%s `+planted+`"}}`),
+		"signature in a Referer": inReferer("https://shop.example/cb?X-Amz-Signature=" + planted + "&session=" +
+			planted + "&q=%s"),
+		"token in a Referer":    inReferer("https://shop.example/cb?access_token=" + planted + "&q=%s"),
+		"fragment of a Referer": inReferer("https://shop.example/cb#code=" + planted + "&q=%s"),
+		"path of a Referer":     inReferer("https://shop.example/reset/" + planted + "?q=%s"),
+		"XML in a form":         inField("doc", "<r><password>"+planted+"</password><q>%s</q></r>"),
+		"XML in JSON":           inJSON("doc", "<r><note>"+planted+"</note><q>%s</q></r>"),
+		"XML name attribute":    inBody("text/xml", `<r><field name="password">`+planted+"</field><q>%s</q></r>"),
+		"XML name element": inBody("text/xml",
+			"<r><name>password</name><value>"+planted+"</value><name>q</name><value>%s</value></r>"),
+		"XML neighbor": inBody("text/xml",
+			"<r><memo>"+planted+"</memo><transactionKey>"+planted+"s</transactionKey><q>%s</q></r>"),
+		"SOAP": inBody("application/soap+xml",
+			`<s:Envelope xmlns:s="urn:s"><s:Body><s:Password>`+planted+"</s:Password><q>%s</q></s:Body></s:Envelope>"),
+		"JSON pairs in a form": inField("d",
+			`[{"name":"password","value":"`+planted+`"},{"name":"q","value":"%s"}]`),
+		"nested JSON": inBody("application/json", `{"a":{"password":"`+planted+`"},"q":"%s `+planted+`"}`),
+		"GraphQL argument": inBody("application/json",
+			`{"query":"mutation{login(password:\"`+planted+`\",q:\"%s\"){id}}"}`),
+		"GraphQL neighbor variable": inBody("application/json",
+			`{"query":"mutation($p:String,$q:String){login(password:$p,q:$q){id}}","variables":{"p":"`+planted+
+				`","q":"%s `+planted+`"}}`),
 		"multipart": inBody("multipart/form-data; boundary=b",
-			"--b\r\nContent-Disposition: form-data; name=\"password\"\r\n\r\n"+planted+"\r\n--b\r\nContent-Disposition: form-data; name=\"q\"\r\n\r\n%s "+planted+"\r\n--b--\r\n"),
+			"--b\r\nContent-Disposition: form-data; name=\"password\"\r\n\r\n"+planted+
+				"\r\n--b\r\nContent-Disposition: form-data; name=\"q\"\r\n\r\n%s "+planted+"\r\n--b--\r\n"),
 		"query neighbor":     inQuery("/cb?code=" + planted + "&q=%s"),
 		"repeated parameter": inQuery("/cb?Q=" + planted + "&q=%s"),
 		"path after a name":  inQuery("/reset-password/" + planted + "?q=%s"),
@@ -155,25 +166,31 @@ func TestEvent_ShowsAttackWithoutSecret(t *testing.T) {
 // A value that is both sensitive and malicious is reported without its content.
 func TestEvent_HidesMatchedSecret(t *testing.T) {
 	places := map[string]placement{
-		"GraphQL variable": inBody("application/json", `{"query":"mutation($p:String){login(password:$p){id}}","variables":{"p":"`+planted+`%s"}}`),
-		"GraphQL default":  inBody("application/json", `{"query":"mutation($p:String=\"`+planted+`%s\"){login(password:$p){id}}"}`),
-		"XML attribute":    inBody("text/xml", `<r><field name="password">`+planted+"%s</field></r>"),
-		"XML-RPC member":   inBody("text/xml", "<member><name>password</name><value><string>"+planted+"%s</string></value></member>"),
-		"property list":    inBody("text/xml", "<dict><key>n</key><integer>1</integer><key>password</key><string>"+planted+"%s</string></dict>"),
-		"JSON pair":        inBody("application/json", `[{"value":"`+planted+`%s","key":"pw"}]`),
-		"JSON list item":   inBody("application/json", `[{"name":"password","current":"`+planted+`%s"}]`),
-		"numbered pair":    inQuery("/?name1=password&value1=" + planted + "%s"),
-		"JSON tuple":       inBody("application/json", `[["password","`+planted+`%s"]]`),
-		"JSON Patch":       inBody("application/json", `[{"op":"replace","path":"/user/password","value":"`+planted+`%s"}]`),
-		"form pair":        inQuery("/?f[0][name]=password&f[0][value]=" + planted + "%s"),
-		"key in a secret":  inBody("application/json", `{"tokens":{"`+planted+`":"%s"}}`),
-		"JSON as a form":   inBody(form, `{"password":"a&`+planted+`=%s"}`),
-		"broken JSON":      inBody("application/json", `{"password":"`+planted+`%s`),
-		"gRPC message":     inBody("application/grpc", "\x00\x00\x00\x00\x30\x0a\x08"+planted+"\x22\x24%s"),
+		"GraphQL variable": inBody("application/json",
+			`{"query":"mutation($p:String){login(password:$p){id}}","variables":{"p":"`+planted+`%s"}}`),
+		"GraphQL default": inBody("application/json",
+			`{"query":"mutation($p:String=\"`+planted+`%s\"){login(password:$p){id}}"}`),
+		"XML attribute": inBody("text/xml", `<r><field name="password">`+planted+"%s</field></r>"),
+		"XML-RPC member": inBody("text/xml",
+			"<member><name>password</name><value><string>"+planted+"%s</string></value></member>"),
+		"property list": inBody("text/xml", "<dict><key>n</key><integer>1</integer><key>password</key><string>"+
+			planted+"%s</string></dict>"),
+		"JSON pair":       inBody("application/json", `[{"value":"`+planted+`%s","key":"pw"}]`),
+		"JSON list item":  inBody("application/json", `[{"name":"password","current":"`+planted+`%s"}]`),
+		"numbered pair":   inQuery("/?name1=password&value1=" + planted + "%s"),
+		"JSON tuple":      inBody("application/json", `[["password","`+planted+`%s"]]`),
+		"JSON Patch":      inBody("application/json", `[{"op":"replace","path":"/user/password","value":"`+planted+`%s"}]`),
+		"form pair":       inQuery("/?f[0][name]=password&f[0][value]=" + planted + "%s"),
+		"key in a secret": inBody("application/json", `{"tokens":{"`+planted+`":"%s"}}`),
+		"JSON as a form":  inBody(form, `{"password":"a&`+planted+`=%s"}`),
+		"broken JSON":     inBody("application/json", `{"password":"`+planted+`%s`),
+		"gRPC message":    inBody("application/grpc", "\x00\x00\x00\x00\x30\x0a\x08"+planted+"\x22\x24%s"),
 	}
 	for _, name := range []string{
-		"userPass", "pinCode", "otpCode", "cardCvv", "authCode", "authKey", "userSsn", "bankIban", "pass1", "user_pass", "card_cvv",
-		"pw", "passcode", "session", "signature", "securityCode", "newPassword", "accessToken", "clientSecret", "apiKey", "user[password]",
+		"userPass", "pinCode", "otpCode", "cardCvv", "authCode", "authKey", "userSsn", "bankIban", "pass1",
+		"user_pass", "card_cvv",
+		"pw", "passcode", "session", "signature", "securityCode", "newPassword", "accessToken", "clientSecret",
+		"apiKey", "user[password]",
 	} {
 		places[name] = inField(name, planted+"%s")
 	}
@@ -195,7 +212,9 @@ func TestEvent_FalsePositiveHidesSecret(t *testing.T) {
 		planted: inReferer("https://www.shop.example/cb?code=" + planted + "&url=%s")("%2Fcart"),
 	} {
 		in := s.input(fleet.ModeBlock)
-		in.Rules = tenantRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `&url=|\$\(`, AttackType: fleet.AttackCustom})
+		in.Rules = tenantRules(t, fleet.RuleSpec{
+			Kind: fleet.RuleRegex, Pattern: `&url=|\$\(`, AttackType: fleet.AttackCustom,
+		})
 		d := newEngine(t).Inspect(t.Context(), in)
 		if len(d.Events) == 0 {
 			t.Fatalf("%s: no event", secret)

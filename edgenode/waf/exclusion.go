@@ -67,7 +67,9 @@ type narrowedMatch struct {
 func (m narrowedMatch) MatchedDatas() []types.MatchData { return m.values }
 
 // applyExclusions returns the matches that count, and the score that the excluded ones added to the transaction.
-func (s *Managed) applyExclusions(state plugintypes.TransactionState, matches []types.MatchedRule, level int) (kept []types.MatchedRule, refund int, err error) {
+func (s *Managed) applyExclusions(
+	state plugintypes.TransactionState, matches []types.MatchedRule, level int,
+) (kept []types.MatchedRule, refund int, err error) {
 	inCode, err := s.matchesInCode(matches, level)
 	if err != nil {
 		return nil, 0, err
@@ -153,7 +155,8 @@ func (s *Managed) matchesInCode(matches []types.MatchedRule, level int) (inCode 
 	for _, m := range tx.MatchedRules() {
 		id := m.Rule().ID()
 		for _, d := range m.MatchedDatas() {
-			if i, err := strconv.Atoi(d.Key()); err == nil && d.Variable() == variables.Args && !s.exclusions[id].excludes(d.Value()) {
+			if i, err := strconv.Atoi(d.Key()); err == nil && d.Variable() == variables.Args &&
+				!s.exclusions[id].excludes(d.Value()) {
 				delete(inCode, ruleValue{id, values[i]})
 			}
 		}

@@ -79,7 +79,10 @@ func (e *Engine) Inspect(ctx context.Context, in Input) Decision {
 	}
 	d := Decision{Mode: rules.Setting{Mode: in.Mode, Layer: rules.LayerHost}}
 	// If this fails, the host's mode applies.
-	d.EngineError = e.runStage(ctx, in, "mode", func() error { d.Mode = in.Rules.Mode(in.Mode, "", in.Request, in.Now); return nil })
+	d.EngineError = e.runStage(ctx, in, "mode", func() error {
+		d.Mode = in.Rules.Mode(in.Mode, "", in.Request, in.Now)
+		return nil
+	})
 	in.Mode = d.Mode.Mode
 	if !rules.Inspects(in.Mode, in.Source) {
 		e.decide(ctx, in, &d, false)
@@ -140,12 +143,15 @@ func (e *Engine) inspectRequest(ctx context.Context, in Input, d Decision) Decis
 		d.Failed = append(d.Failed, fleet.FailConfigNotLoaded)
 	}
 
-	d.Managed = sample.ManagedVerdict{Release: e.managed(in).Version, Level: e.level(in), Threshold: e.threshold(in), Score: f.crs.score}
+	d.Managed = sample.ManagedVerdict{
+		Release: e.managed(in).Version, Level: e.level(in), Threshold: e.threshold(in), Score: f.crs.score,
+	}
 	crs := f.crs.score >= d.Managed.Threshold
 	if !crs {
 		f.crs.matches = nil // matches below the threshold are not findings
 	}
-	d.EngineError = errors.Join(d.EngineError, e.runStage(ctx, in, "patches", func() error { f.matchPatches(in.Request); return nil }))
+	d.EngineError = errors.Join(d.EngineError,
+		e.runStage(ctx, in, "patches", func() error { f.matchPatches(in.Request); return nil }))
 	d.Malicious = crs || f.hasEnforcedMatch()
 	return e.finishDecision(ctx, in, d, f)
 }
@@ -163,7 +169,10 @@ func (e *Engine) finishDecision(ctx context.Context, in Input, d Decision, f fin
 // Explain inspects a request like Inspect, but also returns managed rule matches below the threshold.
 func (e *Engine) Explain(ctx context.Context, in Input) sample.Result {
 	d := e.Inspect(ctx, in)
-	x := sample.Result{Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed, Findings: d.Events}
+	x := sample.Result{
+		Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed,
+		Findings: d.Events,
+	}
 	switch {
 	case d.Block:
 		x.Outcome = rules.OutcomeBlocked
@@ -189,7 +198,9 @@ func masksFor(in Input) *mask.Set {
 
 // decide applies the mode and the fail policy, and counts uses of the fail policy.
 func (e *Engine) decide(ctx context.Context, in Input, d *Decision, patched bool) {
-	v := rules.Decide(rules.Facts{Mode: in.Mode, Source: in.Source, Malicious: d.Malicious, Patched: patched, Failed: d.Failed, Policy: in.FailPolicy})
+	v := rules.Decide(rules.Facts{
+		Mode: in.Mode, Source: in.Source, Malicious: d.Malicious, Patched: patched, Failed: d.Failed, Policy: in.FailPolicy,
+	})
 	d.Block, d.Reason, d.Cause = v.Block, v.Reason, v.Cause
 	if len(d.Failed) == 0 || in.Uncounted || v.Block && v.Reason != rules.BlockedFailure {
 		return // the fail policy was not needed
@@ -203,13 +214,16 @@ func (e *Engine) decide(ctx context.Context, in Input, d *Decision, patched bool
 			outcome = "rejected"
 		}
 		e.failPolicy.Add(ctx, 1, metric.WithAttributes(
-			attribute.String("cause", string(cause)), attribute.String("outcome", outcome), attribute.String("tenant", string(in.Tenant))))
+			attribute.String("cause", string(cause)), attribute.String("outcome", outcome),
+			attribute.String("tenant", string(in.Tenant))))
 	}
 }
 
 // reportRulePanic counts and logs a rule that panicked.
 func (e *Engine) reportRulePanic(ctx context.Context, in Input, f rules.Failure) error {
-	e.rulePanics.Add(ctx, 1, metric.WithAttributes(attribute.String("tenant", string(in.Tenant)), attribute.String("rule", string(f.Rule))))
-	e.options.Telemetry.Logger.ErrorContext(ctx, "rule panicked", "tenant", in.Tenant, "host", in.Host, "rule", f.Rule, "err", f.Err, "stack", string(f.Stack))
+	e.rulePanics.Add(ctx, 1, metric.WithAttributes(attribute.String("tenant", string(in.Tenant)),
+		attribute.String("rule", string(f.Rule))))
+	e.options.Telemetry.Logger.ErrorContext(ctx, "rule panicked", "tenant", in.Tenant, "host", in.Host, "rule", f.Rule,
+		"err", f.Err, "stack", string(f.Stack))
 	return e.countError(ctx, in, "panic_rules", errors.Join(ErrPanicked, f.Err))
 }

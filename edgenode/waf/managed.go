@@ -37,14 +37,16 @@ func (e *Engine) Load(version string, c managed.Content) (*Managed, error) {
 	}
 	for _, k := range smokeTests {
 		in := Input{Managed: m, Sensitivity: fleet.Sensitivity{ParanoiaLevel: 1}, Request: request.Parse(request.Input{
-			Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "www.example.com", URI: k.uri, Header: http.Header{"User-Agent": {"Mozilla/5.0"}, "Accept": {"*/*"}},
+			Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "www.example.com", URI: k.uri,
+			Header: http.Header{"User-Agent": {"Mozilla/5.0"}, "Accept": {"*/*"}},
 		}, request.Limits{})}
 		score, err := e.score(context.Background(), in) // no I/O, and bounded by the request's size
 		if err != nil {
 			return nil, fmt.Errorf("managed rules %s: inspect smoke test request: %w", version, err)
 		}
 		if attack := score >= fleet.DefaultThreshold; attack != k.attack {
-			return nil, fleet.Invalid("managed", "managed rules %s give %s a score of %d: they would %s", version, k.uri, score, map[bool]string{true: "block legitimate requests", false: "miss attacks"}[attack])
+			return nil, fleet.Invalid("managed", "managed rules %s give %s a score of %d: they would %s", version,
+				k.uri, score, map[bool]string{true: "block legitimate requests", false: "miss attacks"}[attack])
 		}
 	}
 	return m, nil
@@ -140,7 +142,9 @@ func seclang(c managed.Content, setup string) string {
 	var b strings.Builder
 	b.WriteString(c.Setup + "\n")
 	for _, d := range c.Detectors {
-		fmt.Fprintf(&b, "SecRule %s \"%s\" \"id:%d,phase:2,pass,log,capture,t:none,%s,msg:'%s',logdata:'Matched Data: %%{TX.0}',tag:'%s',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+%d'\"\n",
+		fmt.Fprintf(&b,
+			"SecRule %s \"%s\" \"id:%d,phase:2,pass,log,capture,t:none,%s,msg:'%s',logdata:'Matched Data: "+
+				"%%{TX.0}',tag:'%s',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+%d'\"\n",
 			d.Targets, d.Operator, d.ID, d.Transformations, d.Message, d.Tag, criticalScore)
 	}
 	b.WriteString(setup + "\n")

@@ -37,7 +37,9 @@ func TestInspect_PerHostSensitivity(t *testing.T) {
 			if d.Malicious != test.malicious || d.EngineError != nil {
 				t.Fatalf("unexpected decision %+v", d)
 			}
-			want := sample.ManagedVerdict{Release: fleet.BuiltIn, Level: max(1, test.set.ParanoiaLevel), Threshold: 5, Score: d.Managed.Score}
+			want := sample.ManagedVerdict{
+				Release: fleet.BuiltIn, Level: max(1, test.set.ParanoiaLevel), Threshold: 5, Score: d.Managed.Score,
+			}
 			if test.set.Threshold > 0 {
 				want.Threshold = test.set.Threshold
 			}
@@ -56,7 +58,8 @@ func TestLoad_ReplacesBuiltInRules(t *testing.T) {
 	}
 	next := builtIn
 	next.Detectors = append([]managed.Detector{{
-		ID: 945900, Targets: "ARGS", Operator: "@streq xyzzy", Transformations: "t:none", Tag: "attack-rce", Message: "Magic word", Reason: "a test",
+		ID: 945900, Targets: "ARGS", Operator: "@streq xyzzy", Transformations: "t:none", Tag: "attack-rce",
+		Message: "Magic word", Reason: "a test",
 	}}, builtIn.Detectors...)
 	release, err := e.Load("1.2.3", next)
 	if err != nil {
@@ -112,23 +115,39 @@ func TestLoad_Errors(t *testing.T) {
 		return c
 	}
 	duplicate := builtIn
-	duplicate.Exclusions = append(duplicate.Exclusions[:len(duplicate.Exclusions):len(duplicate.Exclusions)], managed.Exclusion{Rules: []int{942100}, Reason: "again"})
+	duplicate.Exclusions = append(duplicate.Exclusions[:len(duplicate.Exclusions):len(duplicate.Exclusions)],
+		managed.Exclusion{Rules: []int{942100}, Reason: "again"})
 	for name, test := range map[string]struct {
 		content managed.Content
 		wantErr string
 	}{
-		"rules match everything":     {with("REQUEST-912.conf", `SecAction "id:912900,phase:2,pass,msg:'All',setvar:tx.inbound_anomaly_score_pl1=+5"`), "block legitimate requests"},
-		"rules match nothing":        {with("REQUEST-902.conf", `SecAction "id:902900,phase:2,pass,nolog,ctl:ruleRemoveById=930000-942999"`), "miss attacks"},
-		"unknown directive":          {with("REQUEST-998.conf", "SecNonsense on\n"), "secnonsense"},
-		"invalid expression":         {with("REQUEST-998.conf", `SecRule ARGS "@rx (" "id:998000,phase:2,pass"`), "missing closing )"},
-		"include of a local file":    {with("REQUEST-998.conf", "Include /etc/passwd\n"), "/etc/passwd"},
-		"missing word list":          {with("REQUEST-998.conf", `SecRule ARGS "@pmFromFile /etc/hostname" "id:998000,phase:2,pass"`), "hostname"},
+		"rules match everything": {
+			with("REQUEST-912.conf",
+				`SecAction "id:912900,phase:2,pass,msg:'All',setvar:tx.inbound_anomaly_score_pl1=+5"`),
+			"block legitimate requests",
+		},
+		"rules match nothing": {
+			with("REQUEST-902.conf", `SecAction "id:902900,phase:2,pass,nolog,ctl:ruleRemoveById=930000-942999"`),
+			"miss attacks",
+		},
+		"unknown directive": {with("REQUEST-998.conf", "SecNonsense on\n"), "secnonsense"},
+		"invalid expression": {
+			with("REQUEST-998.conf", `SecRule ARGS "@rx (" "id:998000,phase:2,pass"`), "missing closing )",
+		},
+		"include of a local file": {with("REQUEST-998.conf", "Include /etc/passwd\n"), "/etc/passwd"},
+		"missing word list": {
+			with("REQUEST-998.conf", `SecRule ARGS "@pmFromFile /etc/hostname" "id:998000,phase:2,pass"`), "hostname",
+		},
 		"two exclusions of one rule": {duplicate, "942100"},
-		"rule without an ID":         {with("REQUEST-998.conf", `SecRule ARGS "@streq xyzzy" "phase:2,pass,msg:'Magic word'"`), `add id:NUMBER to the actions of SecRule ARGS "@streq xyzzy"`},
+		"rule without an ID": {
+			with("REQUEST-998.conf", `SecRule ARGS "@streq xyzzy" "phase:2,pass,msg:'Magic word'"`),
+			`add id:NUMBER to the actions of SecRule ARGS "@streq xyzzy"`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := e.Load("9.9.9", test.content)
-			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), test.wantErr) || !strings.Contains(err.Error(), "9.9.9") {
+			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), test.wantErr) ||
+				!strings.Contains(err.Error(), "9.9.9") {
 				t.Errorf("got %v, want ErrInvalid with the version and %q", err, test.wantErr)
 			}
 		})
@@ -148,11 +167,13 @@ func TestReplay_RejectsRegressions(t *testing.T) {
 		{name: "built-in rules", change: func(*managed.Content) {}},
 		{name: "blocks all forms", wantErr: "benign requests", change: func(c *managed.Content) {
 			c.Detectors = append([]managed.Detector{{
-				ID: 9501900, Targets: "REQUEST_HEADERS:Content-Type", Operator: "@rx ^(application|multipart)", Transformations: "t:none", Tag: "attack-generic", Message: "Form", Reason: "none",
+				ID: 9501900, Targets: "REQUEST_HEADERS:Content-Type", Operator: "@rx ^(application|multipart)",
+				Transformations: "t:none", Tag: "attack-generic", Message: "Form", Reason: "none",
 			}}, c.Detectors...)
 		}},
 		{name: "misses injections", wantErr: "attacks", change: func(c *managed.Content) {
-			c.Exclusions = append([]managed.Exclusion{{Rules: []int{932160, 930120, 941110, 941160}, Reason: "none"}}, c.Exclusions...)
+			c.Exclusions = append([]managed.Exclusion{{Rules: []int{932160, 930120, 941110, 941160}, Reason: "none"}},
+				c.Exclusions...)
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -163,7 +184,8 @@ func TestReplay_RejectsRegressions(t *testing.T) {
 				t.Fatal(err)
 			}
 			err = newEngine(t).Replay(t.Context(), m)
-			if c.wantErr == "" && err != nil || c.wantErr != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), c.wantErr)) {
+			if c.wantErr == "" && err != nil ||
+				c.wantErr != "" && (!errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), c.wantErr)) {
 				t.Errorf("got %v, want error %q", err, c.wantErr)
 			}
 		})
@@ -174,7 +196,8 @@ func TestReplay_RejectsSlowRelease(t *testing.T) {
 	if err := waf.CompareDurations(3*time.Second, time.Second); err != nil {
 		t.Error(err)
 	}
-	if err := waf.CompareDurations(5*time.Second, time.Second); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "5.0 times as long") {
+	if err := waf.CompareDurations(5*time.Second, time.Second); !errors.Is(err, fleet.ErrInvalid) ||
+		!strings.Contains(err.Error(), "5.0 times as long") {
 		t.Error(err)
 	}
 }

@@ -77,10 +77,12 @@ var encoders = map[string]encoder{
 		return base64.StdEncoding.EncodeToString([]byte(compressed("see " + s + " there")))
 	},
 	"token": func(_ *rand.Rand, s string) string {
-		return "eyJhbGciOiJIUzI1NiJ9." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"x","n":"`+quoted(s)+`"}`)) + ".c2lnbmF0dXJl"
+		return "eyJhbGciOiJIUzI1NiJ9." +
+			base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"x","n":"`+quoted(s)+`"}`)) + ".c2lnbmF0dXJl"
 	},
 	"multipart": func(_ *rand.Rand, s string) string {
-		return base64.StdEncoding.EncodeToString([]byte("--b\r\nContent-Disposition: form-data; name=\"f\"\r\n\r\n" + s + "\r\n--b--\r\n"))
+		return base64.StdEncoding.EncodeToString([]byte("--b\r\nContent-Disposition: form-data; name=\"f\"\r\n\r\n" +
+			s + "\r\n--b--\r\n"))
 	},
 }
 
@@ -102,7 +104,9 @@ func reveals(out, secret string, depth int) bool {
 		return false
 	}
 	decoded := map[string]bool{out: true}
-	for _, text := range []string{html.UnescapeString(out), strings.ReplaceAll(out, "+", " "), unpercent(out), unbackslash(out)} {
+	for _, text := range []string{
+		html.UnescapeString(out), strings.ReplaceAll(out, "+", " "), unpercent(out), unbackslash(out),
+	} {
 		if !decoded[text] {
 			decoded[text] = true
 			if reveals(text, secret, depth-1) {
@@ -124,7 +128,8 @@ func reveals(out, secret string, depth int) bool {
 			if err != nil || len(plain) < len(secret) {
 				continue
 			}
-			if z, err := gzip.NewReader(bytes.NewReader(plain[max(0, bytes.Index(plain, []byte("\x1f\x8b\x08"))):])); err == nil {
+			if z, err := gzip.NewReader(bytes.NewReader(plain[max(0,
+				bytes.Index(plain, []byte("\x1f\x8b\x08"))):])); err == nil {
 				var b bytes.Buffer
 				_, _ = b.ReadFrom(z)
 				plain = b.Bytes()
@@ -212,7 +217,8 @@ var secretPlacements = map[string]func(in *request.Input, s string){
 		post(in, "application/graphql", `mutation{login(password:"`+quoted(s)+`"){id}}`)
 	},
 	"multipart": func(in *request.Input, s string) {
-		post(in, "multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=\"pwd\"\r\n\r\n"+s+"\r\n--b--\r\n")
+		post(in, "multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=\"pwd\"\r\n\r\n"+s+
+			"\r\n--b--\r\n")
 	},
 	"gzip": func(in *request.Input, s string) {
 		post(in, "application/json", compressed(`{"secret":"`+quoted(s)+`"}`))
@@ -270,7 +276,9 @@ func matchAllRules(t *testing.T, secret string) *rules.Set {
 		{{"get", "p"}},
 		{{"header_all"}},
 	} {
-		specs = append(specs, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `(?s).+`, Point: p, AttackType: fleet.AttackTypes[2+i]})
+		specs = append(specs, fleet.RuleSpec{
+			Kind: fleet.RuleRegex, Pattern: `(?s).+`, Point: p, AttackType: fleet.AttackTypes[2+i],
+		})
 	}
 	var bundle []fleet.BundleRule
 	for i, spec := range specs {
@@ -299,8 +307,12 @@ func TestEvent_RandomSecretsDoNotLeak(t *testing.T) {
 		again, howAgain := chain(random, names, secret)
 		in := request.Input{
 			Method: "GET", Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com",
-			URI:    "/x/" + url.PathEscape(text) + "/y?q=" + url.QueryEscape("' OR 1=1--") + "&c=" + url.QueryEscape("seen "+again),
-			Header: http.Header{"X-Note": {"note: " + text}, "User-Agent": {"sqlmap " + again}, "Referer": {"https://x/?r=" + url.QueryEscape(text) + "&s=" + again}},
+			URI: "/x/" + url.PathEscape(text) + "/y?q=" + url.QueryEscape("' OR 1=1--") + "&c=" +
+				url.QueryEscape("seen "+again),
+			Header: http.Header{
+				"X-Note": {"note: " + text}, "User-Agent": {"sqlmap " + again},
+				"Referer": {"https://x/?r=" + url.QueryEscape(text) + "&s=" + again},
+			},
 		}
 		secretPlacements[where](&in, secret)
 		for _, sent := range []string{text, again, in.URI} {

@@ -39,14 +39,23 @@ func TestInspect_AttackAfterManyValues(t *testing.T) {
 		headers           http.Header
 		want              rules.Reason
 	}{
-		"numbers in json":                  {"application/json", list("1", 1100), nil, rules.BlockedAttack},
-		"numbers in json labeled as text":  {"text/plain", list("1", 1100), nil, rules.BlockedAttack},
-		"attack in a field name":           {"application/json", `{"a":[` + strings.Repeat("1,", 1100) + `1],"` + attack + `":1}`, nil, rules.BlockedAttack},
-		"headers before a base64 attack":   {"application/json", `{"q":"` + encoded + `"}`, headers(600), rules.BlockedAttack},
-		"words in base64 before an attack": {"application/json", "[" + strings.Repeat(`"aGVsbG93b3JsZA==",`, 600) + `"` + encoded + `"]`, nil, rules.BlockedAttack},
-		"texts before an attack":           {"application/json", distinct(`"value (%d)",`, 1600), nil, rules.BlockedAttack},
-		"prose before an attack":           {"application/json", distinct(`"value %d",`, 3000), nil, rules.BlockedAttack},
-		"more prose than is inspected":     {"application/json", strings.Replace(distinct(`"value %d",`, 1600), attack, "", 1), nil, rules.BlockedFailure},
+		"numbers in json":                 {"application/json", list("1", 1100), nil, rules.BlockedAttack},
+		"numbers in json labeled as text": {"text/plain", list("1", 1100), nil, rules.BlockedAttack},
+		"attack in a field name": {
+			"application/json", `{"a":[` + strings.Repeat("1,", 1100) + `1],"` + attack + `":1}`, nil, rules.BlockedAttack,
+		},
+		"headers before a base64 attack": {
+			"application/json", `{"q":"` + encoded + `"}`, headers(600), rules.BlockedAttack,
+		},
+		"words in base64 before an attack": {
+			"application/json", "[" + strings.Repeat(`"aGVsbG93b3JsZA==",`, 600) + `"` + encoded + `"]`, nil,
+			rules.BlockedAttack,
+		},
+		"texts before an attack": {"application/json", distinct(`"value (%d)",`, 1600), nil, rules.BlockedAttack},
+		"prose before an attack": {"application/json", distinct(`"value %d",`, 3000), nil, rules.BlockedAttack},
+		"more prose than is inspected": {
+			"application/json", strings.Replace(distinct(`"value %d",`, 1600), attack, "", 1), nil, rules.BlockedFailure,
+		},
 		"headers before a header": {"application/json", "{}", func() http.Header {
 			h := headers(600)
 			h.Set("X-Query", attack)
@@ -62,8 +71,10 @@ func TestInspect_AttackAfterManyValues(t *testing.T) {
 			in.Request = request.Parse(raw, request.Limits{})
 			in.FailPolicy = fleet.FailPolicy{OverLimit: fleet.FailClose}
 			d := newEngine(t).Inspect(t.Context(), in)
-			if d.Reason != test.want || d.EngineError != nil || test.want == rules.BlockedFailure && d.Cause != fleet.FailOverLimit {
-				t.Errorf("got reason %q with cause %q, want %q: %v, %v", d.Reason, d.Cause, test.want, types(d), d.EngineError)
+			if d.Reason != test.want || d.EngineError != nil ||
+				test.want == rules.BlockedFailure && d.Cause != fleet.FailOverLimit {
+				t.Errorf("got reason %q with cause %q, want %q: %v, %v", d.Reason, d.Cause, test.want,
+					types(d), d.EngineError)
 			}
 		})
 	}
@@ -82,15 +93,19 @@ func TestInspect_FindsAttacksInEveryPartOfABody(t *testing.T) {
 		contentType, body string
 		block             bool
 	}{
-		"XML attribute":               {"text/xml", `<r a="` + attack + `"/>`, true},
-		"first NDJSON record":         {"application/x-ndjson", `{"q":"` + attack + `"}` + "\n{}\n", true},
-		"later NDJSON record":         {"application/x-ndjson", "{}\n" + `{"q":"` + attack + `"}` + "\n", true},
-		"JSON followed by text":       {"text/plain", `{"q":"` + attack + `"}x`, true},
-		"padded JSON with a BOM":      {"application/json", "\ufeff" + `{"q":"` + attack + `"}` + padding, true},
-		"padded XML in Latin-1":       {"text/xml", `<?xml version="1.0" encoding="ISO-8859-1"?><r>` + attack + `</r>` + padding, true},
+		"XML attribute":          {"text/xml", `<r a="` + attack + `"/>`, true},
+		"first NDJSON record":    {"application/x-ndjson", `{"q":"` + attack + `"}` + "\n{}\n", true},
+		"later NDJSON record":    {"application/x-ndjson", "{}\n" + `{"q":"` + attack + `"}` + "\n", true},
+		"JSON followed by text":  {"text/plain", `{"q":"` + attack + `"}x`, true},
+		"padded JSON with a BOM": {"application/json", "\ufeff" + `{"q":"` + attack + `"}` + padding, true},
+		"padded XML in Latin-1": {
+			"text/xml", `<?xml version="1.0" encoding="ISO-8859-1"?><r>` + attack + `</r>` + padding, true,
+		},
 		"protobuf with CR as a space": {"application/grpc", bytesField(1, strings.ReplaceAll(attack, " ", "\r")), true},
 		"Connect":                     {"application/proto", message, true},
-		"gRPC-Web text":               {"application/grpc-web-text", base64.StdEncoding.EncodeToString([]byte("\x00\x00\x00\x00\x26" + message)), true},
+		"gRPC-Web text": {
+			"application/grpc-web-text", base64.StdEncoding.EncodeToString([]byte("\x00\x00\x00\x00\x26" + message)), true,
+		},
 		"compressed gRPC-Web":         {"application/grpc-web+proto", "\x01\x00\x00\x00\x40" + compressed.String(), true},
 		"benign NDJSON":               {"application/x-ndjson", strings.Repeat(`{"q":"blue widget"}`+"\n", 3), false},
 		"benign XML, cut in a letter": {"text/xml", `<r a="1">` + strings.Repeat("ä", inspectionLimit/2), false},

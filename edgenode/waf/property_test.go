@@ -102,10 +102,14 @@ func (d draft) input() waf.Input {
 		h.Set("Cookie", encodePairs(d.cookies, "; "))
 	}
 	r := request.Parse(request.Input{
-		Method: http.MethodPost, Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com", URI: "/submit?" + encodePairs(d.query, "&"),
+		Method: http.MethodPost, Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com",
+		URI:    "/submit?" + encodePairs(d.query, "&"),
 		Header: h, Body: []byte(body[:min(len(body), inspectionLimit)]), Truncated: len(body) > inspectionLimit,
 	}, request.Limits{})
-	return waf.Input{Tenant: "acme", Host: "shop.example.com", Mode: fleet.ModeBlock, Request: r, ClientAddr: netip.MustParseAddrPort("192.0.2.7:4711")}
+	return waf.Input{
+		Tenant: "acme", Host: "shop.example.com", Mode: fleet.ModeBlock, Request: r,
+		ClientAddr: netip.MustParseAddrPort("192.0.2.7:4711"),
+	}
 }
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
@@ -121,7 +125,8 @@ func attackDrafts(rng *rand.Rand) []draft {
 	for _, format := range []string{"form", "json", "json as text", "multipart", "xml"} {
 		for _, encoded := range []bool{false, true} {
 			attack := func() []pair {
-				value := pick(rng, "1' OR '1'='1' -- ", "<script>alert(1)</script>", "../../../../etc/passwd", "x; cat /etc/passwd", "<img src=x onerror=f()>")
+				value := pick(rng, "1' OR '1'='1' -- ", "<script>alert(1)</script>", "../../../../etc/passwd",
+					"x; cat /etc/passwd", "<img src=x onerror=f()>")
 				if encoded {
 					value = base64.StdEncoding.EncodeToString([]byte(value))
 				}
@@ -173,7 +178,8 @@ func TestEngine_UnrelatedContentNeverUnblocksAttack(t *testing.T) {
 			in := d.input()
 			in.Sensitivity.Threshold = alone.Managed.Score // the loss of one point unblocks it
 			if got := e.Inspect(t.Context(), in); !got.Block || got.EngineError != nil {
-				t.Errorf("score = %d (error %v), want at least %d: %+v", got.Managed.Score, got.EngineError, alone.Managed.Score, d)
+				t.Errorf("score = %d (error %v), want at least %d: %+v", got.Managed.Score, got.EngineError,
+					alone.Managed.Score, d)
 			}
 		}
 		for range 2 {
@@ -210,8 +216,10 @@ func TestEngine_SameRequestGetsSameVerdict(t *testing.T) {
 		}
 		first := e.Inspect(t.Context(), d.input())
 		for range 12 {
-			if got := e.Inspect(t.Context(), d.input()); got.Block != first.Block || got.Managed.Score != first.Managed.Score {
-				t.Errorf("block = %t with score %d, then %t with %d: %+v", first.Block, first.Managed.Score, got.Block, got.Managed.Score, d)
+			if got := e.Inspect(t.Context(), d.input()); got.Block != first.Block ||
+				got.Managed.Score != first.Managed.Score {
+				t.Errorf("block = %t with score %d, then %t with %d: %+v", first.Block, first.Managed.Score, got.Block,
+					got.Managed.Score, d)
 				break
 			}
 		}

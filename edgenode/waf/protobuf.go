@@ -25,7 +25,8 @@ const (
 
 // isProtobuf reports whether a media type is one of gRPC, gRPC-Web, Connect or plain protobuf.
 func isProtobuf(kind string) bool {
-	return strings.HasPrefix(kind, "application/grpc") || strings.HasSuffix(kind, "protobuf") || strings.HasSuffix(kind, "proto")
+	return strings.HasPrefix(kind, "application/grpc") || strings.HasSuffix(kind, "protobuf") ||
+		strings.HasSuffix(kind, "proto")
 }
 
 // unwrapGRPCWeb removes the base64 encoding of gRPC-Web's text format, and decompresses up to limit bytes of a message

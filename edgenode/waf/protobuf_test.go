@@ -50,7 +50,8 @@ func TestProtobuf_BinaryDataPasses(t *testing.T) {
 		_, _ = random.Read(blob)
 		message := []byte(bytesField(1, string(blob)))
 		for range 100 {
-			message = protowire.AppendFixed64(protowire.AppendTag(message, 2, protowire.Fixed64Type), math.Float64bits(numbers.Float64()))
+			message = protowire.AppendFixed64(protowire.AppendTag(message, 2, protowire.Fixed64Type),
+				math.Float64bits(numbers.Float64()))
 		}
 		if blocksMessage(t, string(message)) {
 			t.Errorf("random message %d is blocked", i)
@@ -60,7 +61,9 @@ func TestProtobuf_BinaryDataPasses(t *testing.T) {
 
 // A string field is always among the texts, whatever its content looks like.
 func FuzzProtobufTexts(f *testing.F) {
-	for _, seed := range []string{"plain text", bytesField(1, strings.Repeat("a", 40)), "\x00\x00\x00\x00\x02hi", "\x0b\x0c"} {
+	for _, seed := range []string{
+		"plain text", bytesField(1, strings.Repeat("a", 40)), "\x00\x00\x00\x00\x02hi", "\x0b\x0c",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, data string) {

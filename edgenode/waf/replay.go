@@ -53,7 +53,8 @@ func (e *Engine) Replay(ctx context.Context, m *Managed) error {
 		}{{m, &candidate}, {e.builtIn, &builtIn}} {
 			in.Managed = run.rules
 			if err := e.replayOne(ctx, in, r.Attack, run.stats); err != nil {
-				return fleet.Invalid("managed", "managed rules %s failed to inspect %s %.200s: %v", run.rules.Version, r.Method, r.URI, err)
+				return fleet.Invalid("managed", "managed rules %s failed to inspect %s %.200s: %v", run.rules.Version,
+					r.Method, r.URI, err)
 			}
 		}
 	}
@@ -64,11 +65,15 @@ func (e *Engine) Replay(ctx context.Context, m *Managed) error {
 func (s replayStats) compare(builtIn replayStats, version string) error {
 	switch {
 	case float64(s.blocked-builtIn.blocked) > maxExtraBlocked*float64(s.benign):
-		return fleet.Invalid("managed", "managed rules %s block %d of %d benign requests; the built-in rules block %d", version, s.blocked, s.benign, builtIn.blocked)
+		return fleet.Invalid("managed", "managed rules %s block %d of %d benign requests; the built-in rules block %d",
+			version, s.blocked, s.benign, builtIn.blocked)
 	case float64(builtIn.detected-s.detected) > maxExtraMissed*float64(s.attacks):
-		return fleet.Invalid("managed", "managed rules %s detect %d of %d attacks; the built-in rules detect %d", version, s.detected, s.attacks, builtIn.detected)
+		return fleet.Invalid("managed", "managed rules %s detect %d of %d attacks; the built-in rules detect %d",
+			version, s.detected, s.attacks, builtIn.detected)
 	case s.elapsed > maxSlowdown*builtIn.elapsed:
-		return fleet.Invalid("managed", "managed rules %s take %.1f times as long as the built-in rules: check for patterns that scan whole bodies repeatedly", version, s.elapsed.Seconds()/builtIn.elapsed.Seconds())
+		return fleet.Invalid("managed",
+			"managed rules %s take %.1f times as long as the built-in rules: check for patterns that scan whole bodies repeatedly",
+			version, s.elapsed.Seconds()/builtIn.elapsed.Seconds())
 	}
 	return nil
 }

@@ -105,8 +105,9 @@ func newEngine(o Options) (*Engine, error) {
 		verdicts:   o.Telemetry.Counter("edgefleet_waf_verdicts_total"),
 		failures:   o.Telemetry.Counter("edgefleet_waf_errors_total"),
 		partial:    o.Telemetry.Counter("edgefleet_waf_partial_total"),
-		failPolicy: o.Telemetry.Counter("edgefleet_waf_fail_policy_total"), rulePanics: o.Telemetry.Counter("edgefleet_waf_rule_panics_total"),
-		seconds: o.Telemetry.Histogram("edgefleet_waf_inspection_seconds"),
+		failPolicy: o.Telemetry.Counter("edgefleet_waf_fail_policy_total"),
+		rulePanics: o.Telemetry.Counter("edgefleet_waf_rule_panics_total"),
+		seconds:    o.Telemetry.Histogram("edgefleet_waf_inspection_seconds"),
 	}, nil
 }
 
@@ -137,7 +138,8 @@ func (e *Engine) runStage(ctx context.Context, in Input, stage string, f func() 
 			if r, ok := p.(runtime.Error); ok {
 				kind = r.Error()
 			}
-			e.options.Telemetry.Logger.ErrorContext(ctx, "rule engine panicked", "tenant", in.Tenant, "host", in.Host, "part", stage, "err", kind, "stack", string(debug.Stack()))
+			e.options.Telemetry.Logger.ErrorContext(ctx, "rule engine panicked", "tenant", in.Tenant, "host", in.Host,
+				"part", stage, "err", kind, "stack", string(debug.Stack()))
 			err = fmt.Errorf("inspect request: %s panicked: %s", stage, kind)
 			if stage != stageCRS {
 				err = errors.Join(ErrPanicked, err)
@@ -152,7 +154,8 @@ func (e *Engine) runStage(ctx context.Context, in Input, stage string, f func() 
 }
 
 func (e *Engine) countError(ctx context.Context, in Input, reason string, err error) error {
-	e.failures.Add(ctx, 1, metric.WithAttributes(attribute.String("reason", reason), attribute.String("tenant", string(in.Tenant))))
+	e.failures.Add(ctx, 1,
+		metric.WithAttributes(attribute.String("reason", reason), attribute.String("tenant", string(in.Tenant))))
 	return err
 }
 
@@ -173,6 +176,7 @@ func (e *Engine) countVerdict(ctx context.Context, in Input, d Decision) Decisio
 	case len(d.Events) > 0:
 		verdict = "experimental"
 	}
-	e.verdicts.Add(ctx, 1, metric.WithAttributes(attribute.String("verdict", verdict), attribute.String("tenant", string(in.Tenant))))
+	e.verdicts.Add(ctx, 1,
+		metric.WithAttributes(attribute.String("verdict", verdict), attribute.String("tenant", string(in.Tenant))))
 	return d
 }

@@ -106,7 +106,8 @@ func Suggest(f Facts) ([]Suggestion, error) {
 	}
 	order := []Purpose{FalsePositive, VirtualPatch, RateLimit, Mask}
 	slices.SortStableFunc(out, func(a, b Suggestion) int {
-		return cmp.Or(cmp.Compare(slices.Index(order, a.Purpose), slices.Index(order, b.Purpose)), cmp.Compare(b.BlastRadius.Events, a.BlastRadius.Events), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(slices.Index(order, a.Purpose), slices.Index(order, b.Purpose)),
+			cmp.Compare(b.BlastRadius.Events, a.BlastRadius.Events), cmp.Compare(a.ID, b.ID))
 	})
 	return out, nil
 }
@@ -138,27 +139,34 @@ func (s *Suggestion) assignID() {
 }
 
 // loginPath matches paths whose last segment suggests that they accept a password or a code.
-var loginPath = regexp.MustCompile(`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passwords?|reset\w*|forgot\w*|tokens?|otp|verify\w*|2fa|mfa|register|sign-?up)/?$`)
+var loginPath = regexp.MustCompile(
+	`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passwords?|reset\w*|forgot\w*|tokens?|otp|verify\w*|2fa|mfa|register|sign-?up)/?$`)
 
 // suggestRateLimits suggests limits for endpoints that are open to brute force, if legitimate clients rarely exceed the
 // limit.
 func (f Facts) suggestRateLimits() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {
-			if e.Method != "POST" || !loginPath.MatchString(e.Path) || e.Requests < minClean || float64(e.RateExceeded) > maxLimitedShare*float64(e.Requests) {
+			if e.Method != "POST" || !loginPath.MatchString(e.Path) || e.Requests < minClean ||
+				float64(e.RateExceeded) > maxLimitedShare*float64(e.Requests) {
 				continue
 			}
 			s := Suggestion{
 				Purpose: RateLimit, BlastRadius: BlastRadius{Requests: e.RateExceeded},
 				Spec: fleet.RuleSpec{
-					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60}, Comment: "brute-force protection",
+					Kind:      fleet.RuleRateLimit,
+					RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60},
+					Comment:   "brute-force protection",
 					Conditions: []fleet.RuleCondition{
-						{Type: fleet.MatchEqual, Point: "host", Value: string(host)}, {Type: fleet.MatchEqual, Point: "uri", Value: e.Path}, {Type: fleet.MatchEqual, Point: "method", Value: e.Method},
+						{Type: fleet.MatchEqual, Point: "host", Value: string(host)},
+						{Type: fleet.MatchEqual, Point: "uri", Value: e.Path},
+						{Type: fleet.MatchEqual, Point: "method", Value: e.Method},
 					},
 				},
 				Evidence: []string{
 					fmt.Sprintf("%s %s%s appears to accept passwords or codes", e.Method, host, e.Path),
-					fmt.Sprintf("of %d legitimate requests, %d came from a client that sent more than %d per minute", e.Requests, e.RateExceeded, fleet.HumanRequestsPerMinute),
+					fmt.Sprintf("of %d legitimate requests, %d came from a client that sent more than %d per minute",
+						e.Requests, e.RateExceeded, fleet.HumanRequestsPerMinute),
 				},
 			}
 			s.assignID()
@@ -178,9 +186,13 @@ func (f Facts) suggestMasks() (out []Suggestion) {
 				for _, gap := range f.Masks.Coverage([]mask.Endpoint{at}) {
 					s := Suggestion{
 						Purpose: Mask,
-						Spec:    fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", gap.Name}}, Comment: "looks like a credential (" + gap.Word + ")"},
+						Spec: fleet.RuleSpec{
+							Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", gap.Name}},
+							Comment: "looks like a credential (" + gap.Word + ")",
+						},
 						Evidence: []string{
-							fmt.Sprintf("%s %s%s takes %q, which looks like a credential or personal data (%s)", e.Method, host, e.Path, gap.Name, gap.Word),
+							fmt.Sprintf("%s %s%s takes %q, which looks like a credential or personal data (%s)",
+								e.Method, host, e.Path, gap.Name, gap.Word),
 							fmt.Sprintf("%d legitimate requests included it, and no mask hides it", p.Requests()),
 						},
 					}

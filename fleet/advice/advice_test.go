@@ -43,8 +43,10 @@ func corpus(t *testing.T) advice.Facts {
 		}
 		seq := uint64(len(f.Events) + 1)
 		e := fleet.Event{
-			ID: fleet.NewEventID("n1", "b", seq), Time: now.Add(-time.Duration(seq) * time.Hour), Host: host, ClientIP: clients[words[0]], Method: words[1], Path: words[2], Point: words[3],
-			Type: fleet.AttackType(words[5]), Status: fleet.Monitored, ResponseStatus: number(t, words[6]), Payloads: []string{strings.Join(words[7:], " ")},
+			ID: fleet.NewEventID("n1", "b", seq), Time: now.Add(-time.Duration(seq) * time.Hour), Host: host,
+			ClientIP: clients[words[0]], Method: words[1], Path: words[2], Point: words[3],
+			Type: fleet.AttackType(words[5]), Status: fleet.Monitored, ResponseStatus: number(t, words[6]),
+			Payloads: []string{strings.Join(words[7:], " ")},
 		}
 		for id := range strings.SplitSeq(words[4], ",") {
 			e.Rules = append(e.Rules, fleet.MatchedRule{ID: id})
@@ -69,7 +71,9 @@ func endpoint(t *testing.T, words []string) fleet.EndpointUsage {
 	for _, w := range words[3:] {
 		name, kinds, _ := strings.Cut(w, ":")
 		parts, counts := strings.Split(name, "."), strings.Split(kinds, "/")
-		p := fleet.ParameterUsage{Numbers: uint64(number(t, counts[0])), Words: uint64(number(t, counts[1])), Texts: uint64(number(t, counts[2]))}
+		p := fleet.ParameterUsage{
+			Numbers: uint64(number(t, counts[0])), Words: uint64(number(t, counts[1])), Texts: uint64(number(t, counts[2])),
+		}
 		switch parts[0] {
 		case "get":
 			p.Point = fleet.Point{parts}
@@ -90,7 +94,8 @@ func summarize(s advice.Suggestion) string {
 	for _, c := range s.Spec.Conditions {
 		location.WriteString(c.Value)
 	}
-	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, location.String(), s.Spec.Point, s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.BlastRadius.Events, s.BlastRadius.Attacks)
+	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, location.String(), s.Spec.Point,
+		s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.BlastRadius.Events, s.BlastRadius.Attacks)
 }
 
 func suggest(t *testing.T, f advice.Facts) []advice.Suggestion {

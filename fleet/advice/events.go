@@ -133,7 +133,8 @@ func (g *group) stats() groupStats {
 // isFalsePositive reports whether the events look like legitimate input. It requires varied payloads, because many
 // clients with the same payload are probably one attacker.
 func (w groupStats) isFalsePositive(events int) bool {
-	return w.benignClients >= minBenignClients && share(w.benignClients, w.clients) >= minShare && w.payloads > 0 && share(w.texts, w.payloads) >= minShare &&
+	return w.benignClients >= minBenignClients && share(w.benignClients, w.clients) >= minShare && w.payloads > 0 &&
+		share(w.texts, w.payloads) >= minShare &&
 		w.distinct >= min(minBenignClients, w.payloads) && share(w.rejected, events) <= 1-minShare
 }
 
@@ -157,11 +158,13 @@ func (g *group) suggestExclusion(now time.Time) (Suggestion, bool) {
 	s := Suggestion{
 		Purpose: FalsePositive, Examples: part.examples(),
 		Spec: fleet.RuleSpec{
-			Kind: fleet.RuleDisableRule, Rules: falsePositives, Point: point, Conditions: g.conditions(), ExpiresAt: now.Add(exclusionLifetime).UTC().Truncate(time.Second),
-			Comment: fmt.Sprintf("false positives from %d clients at %s", w.benignClients, g.point),
+			Kind: fleet.RuleDisableRule, Rules: falsePositives, Point: point, Conditions: g.conditions(),
+			ExpiresAt: now.Add(exclusionLifetime).UTC().Truncate(time.Second),
+			Comment:   fmt.Sprintf("false positives from %d clients at %s", w.benignClients, g.point),
 		},
 		Evidence: []string{
-			fmt.Sprintf("%d events at %s of %s %s%s from %d clients, %d of which triggered few other events", len(part.events), g.point, g.endpoint.Method, g.host, g.endpoint.Path, w.clients, w.benignClients),
+			fmt.Sprintf("%d events at %s of %s %s%s from %d clients, %d of which triggered few other events",
+				len(part.events), g.point, g.endpoint.Method, g.host, g.endpoint.Path, w.clients, w.benignClients),
 			fmt.Sprintf("%d of %d payloads look like text, and %d are distinct", w.texts, w.payloads, w.distinct),
 			fmt.Sprintf("%d legitimate requests used this endpoint", g.endpoint.Requests),
 		},
@@ -183,7 +186,8 @@ func (g *group) suggestPatch() (Suggestion, bool) {
 	types := map[fleet.AttackType]bool{}
 	for _, e := range g.events {
 		// If benign input triggers the same attack type, a patch would block it too.
-		if e.Status == fleet.Monitored && e.ResponseStatus < 400 && isAttackLike(e) && share(attacks[e.Type], all[e.Type]) >= minShare {
+		if e.Status == fleet.Monitored && e.ResponseStatus < 400 && isAttackLike(e) && share(attacks[e.Type],
+			all[e.Type]) >= minShare {
 			passed = append(passed, e)
 			types[e.Type] = true
 		}
@@ -193,18 +197,25 @@ func (g *group) suggestPatch() (Suggestion, bool) {
 		return Suggestion{}, false
 	}
 	s := Suggestion{
-		Purpose: VirtualPatch, Examples: (&group{events: passed}).examples(), BlastRadius: BlastRadius{Events: len(passed), Attacks: len(passed)},
-		Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: point, Conditions: g.conditions(), Comment: fmt.Sprintf("%d attacks reached the application at %s", len(passed), g.point)},
+		Purpose: VirtualPatch, Examples: (&group{events: passed}).examples(),
+		BlastRadius: BlastRadius{Events: len(passed), Attacks: len(passed)},
+		Spec: fleet.RuleSpec{
+			Kind: fleet.RuleVPatch, Point: point, Conditions: g.conditions(),
+			Comment: fmt.Sprintf("%d attacks reached the application at %s", len(passed), g.point),
+		},
 		Evidence: []string{
-			fmt.Sprintf("%d attacks at %s of %s %s%s were not blocked, and the application accepted them", len(passed), g.point, g.endpoint.Method, g.host, g.endpoint.Path),
+			fmt.Sprintf("%d attacks at %s of %s %s%s were not blocked, and the application accepted them", len(passed),
+				g.point, g.endpoint.Method, g.host, g.endpoint.Path),
 		},
 	}
 	if use.Words+use.Texts == 0 && use.Numbers >= minClean {
 		s.Spec.Pattern = `[^0-9.+-]`
-		s.Evidence = append(s.Evidence, fmt.Sprintf("all %d legitimate requests had a numeric value, so any other value is blocked", use.Numbers))
+		s.Evidence = append(s.Evidence,
+			fmt.Sprintf("all %d legitimate requests had a numeric value, so any other value is blocked", use.Numbers))
 	} else {
 		s.Spec.AttackTypes = slices.Sorted(maps.Keys(types))
-		s.Evidence = append(s.Evidence, fmt.Sprintf("no attack was detected in %d legitimate requests with this parameter", use.Requests()))
+		s.Evidence = append(s.Evidence,
+			fmt.Sprintf("no attack was detected in %d legitimate requests with this parameter", use.Requests()))
 	}
 	s.assignID()
 	return s, true
@@ -224,7 +235,10 @@ func (g *group) parameter() (fleet.Point, fleet.ParameterUsage, bool) {
 }
 
 func (g *group) conditions() []fleet.RuleCondition {
-	return []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "host", Value: string(g.host)}, {Type: fleet.MatchEqual, Point: "uri", Value: g.endpoint.Path}}
+	return []fleet.RuleCondition{
+		{Type: fleet.MatchEqual, Point: "host", Value: string(g.host)},
+		{Type: fleet.MatchEqual, Point: "uri", Value: g.endpoint.Path},
+	}
 }
 
 // rules returns the sorted IDs of the rules that matched in g.
@@ -239,7 +253,9 @@ func (g *group) rules() []string {
 }
 
 func (g *group) examples() (out []fleet.EventID) {
-	for _, e := range slices.SortedFunc(slices.Values(g.events), func(a, b fleet.Event) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) }) {
+	for _, e := range slices.SortedFunc(slices.Values(g.events), func(a, b fleet.Event) int {
+		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID))
+	}) {
 		if len(out) < maxExamples {
 			out = append(out, e.ID)
 		}
@@ -250,7 +266,8 @@ func (g *group) examples() (out []fleet.EventID) {
 func share(part, total int) float64 { return float64(part) / float64(max(1, total)) }
 
 // attackSyntax matches syntax that is common in attacks and rare in text.
-var attackSyntax = regexp.MustCompile(`(?i)'\s*(or|and)\s+['\d(]|'\s*;|--\s*$|union\s+(all\s+)?select\s+[\w(*,'"]+\s*,|sleep\s*\(|benchmark\s*\(|waitfor\s+delay|information_schema|extractvalue|<script|javascript:|\bon\w+\s*=|<svg|<iframe|alert\s*\(|\.\./|/etc/(passwd|shadow)|/bin/|\$\(|\$\{|\{\{|;\s*(cat|id|wget|curl|ls|ping|nc)\b|\|\s*(cat|id|sh|nc)\b|<!entity|php://|file://|%00|__proto__|\$(ne|gt|where)\b`)
+var attackSyntax = regexp.MustCompile(
+	`(?i)'\s*(or|and)\s+['\d(]|'\s*;|--\s*$|union\s+(all\s+)?select\s+[\w(*,'"]+\s*,|sleep\s*\(|benchmark\s*\(|waitfor\s+delay|information_schema|extractvalue|<script|javascript:|\bon\w+\s*=|<svg|<iframe|alert\s*\(|\.\./|/etc/(passwd|shadow)|/bin/|\$\(|\$\{|\{\{|;\s*(cat|id|wget|curl|ls|ping|nc)\b|\|\s*(cat|id|sh|nc)\b|<!entity|php://|file://|%00|__proto__|\$(ne|gt|where)\b`)
 
 // isAttackLike reports whether a payload of e has attack syntax or too much punctuation to be text.
 func isAttackLike(e fleet.Event) bool {

@@ -34,8 +34,10 @@ func chain(t testing.TB, n int) []fleet.AuditEntry {
 	var out []fleet.AuditEntry
 	for i := range n {
 		e, err := fleet.AuditEntry{
-			Seq: uint64(i + 1), Time: noon, Actor: fleet.Actor{Name: "token/t", Party: fleet.Vendor, Source: "192.0.2.1"}, RequestID: fmt.Sprint("r", i),
-			Operation: "host_put", Object: "host/a", Tenant: []fleet.TenantID{"acme", "acme", "beta"}[i%3], After: json.RawMessage(`{"a":"\u003cb\u003e"}`),
+			Seq: uint64(i + 1), Time: noon,
+			Actor: fleet.Actor{Name: "token/t", Party: fleet.Vendor, Source: "192.0.2.1"}, RequestID: fmt.Sprint("r", i),
+			Operation: "host_put", Object: "host/a", Tenant: []fleet.TenantID{"acme", "acme", "beta"}[i%3],
+			After: json.RawMessage(`{"a":"\u003cb\u003e"}`),
 		}.Chain(prev)
 		if err != nil {
 			t.Fatal(err)
@@ -46,7 +48,10 @@ func chain(t testing.TB, n int) []fleet.AuditEntry {
 }
 
 // export writes entries as the control plane does, with size entries per block and two blocks per part.
-func export(t testing.TB, entries []fleet.AuditEntry, tenant fleet.TenantID, from, size int, signer fleet.AuditSigner, pub ed25519.PublicKey) [][]byte {
+func export(
+	t testing.TB, entries []fleet.AuditEntry, tenant fleet.TenantID, from, size int, signer fleet.AuditSigner,
+	pub ed25519.PublicKey,
+) [][]byte {
 	t.Helper()
 	var parts [][]byte
 	prev := fleet.AuditGenesis
@@ -55,7 +60,10 @@ func export(t testing.TB, entries []fleet.AuditEntry, tenant fleet.TenantID, fro
 	}
 	remaining := entries[from-1:]
 	for {
-		w := audit.NewWriter(audit.Part{Cluster: "c1", Tenant: tenant, From: uint64(len(entries) - len(remaining) + 1), Until: uint64(len(entries)), Prev: prev, Key: pub, Time: noon})
+		w := audit.NewWriter(audit.Part{
+			Cluster: "c1", Tenant: tenant, From: uint64(len(entries) - len(remaining) + 1), Until: uint64(len(entries)),
+			Prev: prev, Key: pub, Time: noon,
+		})
 		for range 2 {
 			b := remaining[:min(size, len(remaining))]
 			if len(b) == 0 {
@@ -131,7 +139,8 @@ func TestVerify_DetectsByteChanges(t *testing.T) {
 				"truncated": file[:i],
 			} {
 				if _, err := audit.Verify(bytes.NewReader(bad), public()); !errors.Is(err, fleet.ErrCorrupt) {
-					t.Fatalf("tenant %q, byte %d of %d %s: %v\n%s", tenant, i, len(file), change, err, bad[max(0, i-40):min(len(bad), i+40)])
+					t.Fatalf("tenant %q, byte %d of %d %s: %v\n%s", tenant, i, len(file), change, err,
+						bad[max(0, i-40):min(len(bad), i+40)])
 				}
 			}
 		}
@@ -151,7 +160,8 @@ func TestVerify_DetectsLineChanges(t *testing.T) {
 				cases["swapped"] = slices.Concat(lines[:i-1], [][]byte{lines[i], lines[i-1]}, lines[i+1:])
 			}
 			for change, bad := range cases {
-				if _, err := audit.Verify(bytes.NewReader(slices.Concat(bad...)), public()); !errors.Is(err, fleet.ErrCorrupt) {
+				if _, err := audit.Verify(bytes.NewReader(slices.Concat(bad...)), public()); !errors.Is(err,
+					fleet.ErrCorrupt) {
 					t.Errorf("tenant %q: line %d %s: %v", tenant, i+1, change, err)
 				}
 			}
@@ -171,16 +181,22 @@ func TestVerify_ErrorMessages(t *testing.T) {
 		must(t, err)
 	}
 	for name, tc := range map[string]struct{ file, wantErr string }{
-		"edited entry":           {strings.Replace(good, `"seq":5,"time":"2026`, `"seq":5,"time":"2025`, 1), "line 10: audit entry 5 was changed after it was written"},
-		"forged with a new key":  {string(joinParts(export(t, forged, "", 1, 2, otherSign, other().Public().(ed25519.PublicKey)))), "line 1: the export is signed by audit key"}, //nolint:forcetypeassert // always an Ed25519 key
-		"forged without the key": {string(joinParts(export(t, forged, "", 1, 2, otherSign, public()))), "line 4: the audit checkpoint at entry 2 is not signed by this cluster's audit key"},
-		"missing part":           {string(joinParts([][]byte{parts[0], parts[2]})), "a part is missing"},
-		"missing last part":      {string(joinParts(parts[:2])), "truncated after entry 8 of 9"},
-		"two exports":            {good + good, "continues after its final part"},
-		"missing header":         {"{}\n", "must begin with a line"},
-		"text":                   {"hello\n", "invalid export line"},
-		"nothing":                {"", "the export is empty"},
-		"oversized line":         {strings.Repeat("x", audit.MaxLine+9), "more than"},
+		"edited entry": {
+			strings.Replace(good, `"seq":5,"time":"2026`, `"seq":5,"time":"2025`, 1),
+			"line 10: audit entry 5 was changed after it was written",
+		},
+		"forged with a new key": {string(joinParts(export(t, forged, "", 1, 2, otherSign, other().Public().(ed25519.PublicKey)))), "line 1: the export is signed by audit key"}, //nolint:forcetypeassert // always an Ed25519 key
+		"forged without the key": {
+			string(joinParts(export(t, forged, "", 1, 2, otherSign, public()))),
+			"line 4: the audit checkpoint at entry 2 is not signed by this cluster's audit key",
+		},
+		"missing part":      {string(joinParts([][]byte{parts[0], parts[2]})), "a part is missing"},
+		"missing last part": {string(joinParts(parts[:2])), "truncated after entry 8 of 9"},
+		"two exports":       {good + good, "continues after its final part"},
+		"missing header":    {"{}\n", "must begin with a line"},
+		"text":              {"hello\n", "invalid export line"},
+		"nothing":           {"", "the export is empty"},
+		"oversized line":    {strings.Repeat("x", audit.MaxLine+9), "more than"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := audit.Verify(strings.NewReader(tc.file), public())
@@ -200,7 +216,8 @@ func TestCheckProof(t *testing.T) {
 			must(t, audit.CheckProof(hashes[i], i, n, proof, root))
 			for _, bad := range []error{
 				audit.CheckProof(hashes[(i+1)%n], i, n, proof, root), audit.CheckProof(hashes[i], (i+1)%n, n, proof, root),
-				audit.CheckProof(hashes[i], i, n, append(slices.Clone(proof), root), root), audit.CheckProof(hashes[i], n, n, proof, root),
+				audit.CheckProof(hashes[i], i, n, append(slices.Clone(proof), root), root),
+				audit.CheckProof(hashes[i], n, n, proof, root),
 			} {
 				if bad == nil && n > 1 {
 					t.Fatalf("accepted a wrong proof for leaf %d of %d", i, n)
@@ -233,7 +250,10 @@ func FuzzVerify(f *testing.F) {
 	for _, tenant := range []fleet.TenantID{"", "beta"} {
 		f.Add(joinParts(export(f, es, tenant, 1, 3, sign, public())))
 	}
-	good := map[string]bool{string(joinParts(export(f, es, "", 1, 3, sign, public()))): true, string(joinParts(export(f, es, "beta", 1, 3, sign, public()))): true}
+	good := map[string]bool{
+		string(joinParts(export(f, es, "", 1, 3, sign, public()))):     true,
+		string(joinParts(export(f, es, "beta", 1, 3, sign, public()))): true,
+	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if _, err := audit.Verify(bytes.NewReader(b), public()); err == nil && !good[string(b)] {
 			t.Errorf("accepted a modified export: %s", b)
@@ -253,7 +273,8 @@ func FuzzSegment(f *testing.F) {
 		if _, body, ok := bytes.Cut(b, []byte("\n")); ok {
 			forged := s
 			forged.Digest = fleet.DigestOf(body)
-			_, _ = audit.VerifySegment(forged, slices.Concat(bytes.Replace(file[:bytes.IndexByte(file, '\n')+1], []byte(s.Digest), []byte(forged.Digest), 1), body))
+			_, _ = audit.VerifySegment(forged, slices.Concat(bytes.Replace(file[:bytes.IndexByte(file, '\n')+1],
+				[]byte(s.Digest), []byte(forged.Digest), 1), body))
 		}
 	})
 }

@@ -66,7 +66,9 @@ const pauseInterval = 32
 
 // BuildSegmentPaced is like BuildSegment but calls pause periodically. All members archive at the same time, so they
 // must yield to request handling.
-func BuildSegmentPaced(cluster fleet.ClusterID, entries []fleet.AuditEntry, pause func()) (fleet.AuditSegment, []byte, error) {
+func BuildSegmentPaced(
+	cluster fleet.ClusterID, entries []fleet.AuditEntry, pause func(),
+) (fleet.AuditSegment, []byte, error) {
 	var body bytes.Buffer
 	for i, e := range entries {
 		if i%pauseInterval == pauseInterval-1 {
@@ -80,8 +82,11 @@ func BuildSegmentPaced(cluster fleet.ClusterID, entries []fleet.AuditEntry, paus
 	}
 	first, last := entries[0], entries[len(entries)-1]
 	s := fleet.AuditSegment{
-		From: first.Seq, To: last.Seq, Prev: first.Prev, Hash: last.Hash, Bytes: int64(body.Len()), Digest: fleet.DigestOf(body.Bytes()),
-		Checkpoint: fleet.AuditCheckpoint{Cluster: cluster, From: first.Seq, Seq: last.Seq, Hash: last.Hash, Root: Root(Hashes(entries))},
+		From: first.Seq, To: last.Seq, Prev: first.Prev, Hash: last.Hash, Bytes: int64(body.Len()),
+		Digest: fleet.DigestOf(body.Bytes()),
+		Checkpoint: fleet.AuditCheckpoint{
+			Cluster: cluster, From: first.Seq, Seq: last.Seq, Hash: last.Hash, Root: Root(Hashes(entries)),
+		},
 	}
 	headerLine, err := encodeHeader(s)
 	return s, append(headerLine, body.Bytes()...), err
@@ -89,7 +94,8 @@ func BuildSegmentPaced(cluster fleet.ClusterID, entries []fleet.AuditEntry, paus
 
 func encodeHeader(s fleet.AuditSegment) ([]byte, error) {
 	b, err := json.Marshal(header{
-		Segment: segmentFormat, Cluster: s.Checkpoint.Cluster, From: s.From, To: s.To, Prev: s.Prev, Hash: s.Hash, Count: s.To - s.From + 1, Digest: s.Digest,
+		Segment: segmentFormat, Cluster: s.Checkpoint.Cluster, From: s.From, To: s.To, Prev: s.Prev, Hash: s.Hash,
+		Count: s.To - s.From + 1, Digest: s.Digest,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("encode audit segment %d: %w", s.From, err)
@@ -105,7 +111,8 @@ func CheckSegment(s fleet.AuditSegment, file []byte) error {
 	}
 	body, ok := bytes.CutPrefix(file, headerLine)
 	if !ok || fleet.DigestOf(body) != s.Digest {
-		return fleet.NewError(fleet.ErrCorrupt, "segment", "the file of audit entries %d to %d is corrupt: its digest is not %s", s.From, s.To, s.Digest)
+		return fleet.NewError(fleet.ErrCorrupt, "segment",
+			"the file of audit entries %d to %d is corrupt: its digest is not %s", s.From, s.To, s.Digest)
 	}
 	return nil
 }
@@ -124,8 +131,10 @@ func ReadSegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error) 
 		}
 		entries = append(entries, e)
 	}
-	if uint64(len(entries)) != s.To-s.From+1 || entries[0].Seq != s.From || entries[0].Prev != s.Prev || entries[len(entries)-1].Hash != s.Hash {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "the audit segment from %d to %d does not contain the expected entries", s.From, s.To)
+	if uint64(len(entries)) != s.To-s.From+1 || entries[0].Seq != s.From || entries[0].Prev != s.Prev ||
+		entries[len(entries)-1].Hash != s.Hash {
+		return nil, fleet.NewError(fleet.ErrCorrupt, "segment",
+			"the audit segment from %d to %d does not contain the expected entries", s.From, s.To)
 	}
 	return entries, nil
 }
@@ -140,7 +149,8 @@ func VerifySegment(s fleet.AuditSegment, file []byte) ([]fleet.AuditEntry, error
 		return nil, err
 	}
 	if Root(Hashes(entries)) != s.Checkpoint.Root {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "audit entries %d to %d do not match the signed root", s.From, s.To)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "segment", "audit entries %d to %d do not match the signed root",
+			s.From, s.To)
 	}
 	return entries, nil
 }

@@ -143,7 +143,8 @@ func (v *Verifier) beginPart(p Part) error {
 	case len(p.Key) != ed25519.PublicKeySize:
 		return corrupt("the export has no valid audit key")
 	case v.pinned != nil && !v.pinned.Equal(ed25519.PublicKey(p.Key)):
-		return corrupt("the export is signed by audit key %s instead of %s: it was forged or comes from another cluster", shortKey(p.Key), shortKey(v.pinned))
+		return corrupt("the export is signed by audit key %s instead of %s: it was forged or comes from another cluster",
+			shortKey(p.Key), shortKey(v.pinned))
 	case p.From == 0 || p.To+1 < p.From || p.Until < p.To || (p.From == 1) != (p.Prev == fleet.AuditGenesis):
 		return corrupt("the part has an invalid position in the chain")
 	}
@@ -154,11 +155,14 @@ func (v *Verifier) beginPart(p Part) error {
 		case p.Cluster != q.Cluster || p.Tenant != q.Tenant || p.Until != q.Until || !bytes.Equal(p.Key, q.Key):
 			return corrupt("the part belongs to a different export than the previous part")
 		case p.From != v.seq+1 || p.Prev != v.hash:
-			return corrupt("the part begins with entry %d, but the previous part ended with %d: a part is missing, or parts were reordered", p.From, v.seq)
+			return corrupt(
+				"the part begins with entry %d, but the previous part ended with %d: a part is missing, or parts were reordered",
+				p.From, v.seq)
 		}
 	} else {
 		v.key = ed25519.PublicKey(p.Key)
-		v.report.Cluster, v.report.Tenant, v.report.From, v.report.Key = p.Cluster, p.Tenant, p.From, hex.EncodeToString(p.Key)
+		v.report.Cluster, v.report.Tenant, v.report.From, v.report.Key = p.Cluster, p.Tenant, p.From,
+			hex.EncodeToString(p.Key)
 	}
 	v.part, v.seq, v.hash, v.covered, v.count = &p, p.From-1, p.Prev, p.From-1, 0
 	return nil
@@ -201,7 +205,8 @@ func (v *Verifier) verifyCheckpoint(c fleet.AuditCheckpoint) error {
 	n := c.Seq - c.From + 1
 	switch {
 	case c.Cluster != v.part.Cluster:
-		return corrupt("the checkpoint at entry %d is from cluster %s, but the export is from %s", c.Seq, c.Cluster, v.part.Cluster)
+		return corrupt("the checkpoint at entry %d is from cluster %s, but the export is from %s", c.Seq,
+			c.Cluster, v.part.Cluster)
 	case c.From <= v.covered || c.Seq < c.From || c.Seq > v.part.To || n > fleet.MaxAuditSegment || len(v.pending) == 0:
 		return corrupt("the checkpoint at entry %d is in the wrong place", c.Seq)
 	}
@@ -244,7 +249,9 @@ func (v *Verifier) endPart(e End) error {
 	case len(v.pending) > 0:
 		return corrupt("no checkpoint covers the entries up to %d", v.seq)
 	case e.Seq != v.part.To || e.Entries != v.count || full && (e.Seq != v.seq || e.Hash != v.hash):
-		return corrupt("the part has %d entries up to %d, but its trailer specifies %d up to %d: entries were removed or added", v.count, v.seq, e.Entries, e.Seq)
+		return corrupt(
+			"the part has %d entries up to %d, but its trailer specifies %d up to %d: entries were removed or added",
+			v.count, v.seq, e.Entries, e.Seq)
 	case e.Digest != fleet.Digest("sha256:"+hex.EncodeToString(v.sum.Sum(nil))):
 		return corrupt("the part was changed after it was written: its digest does not match its trailer")
 	}

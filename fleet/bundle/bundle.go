@@ -66,7 +66,8 @@ func Assemble(leaves map[fleet.TenantID]Leaf) (Tree, error) {
 	shards := map[string]shard{}
 	for tenant, l := range leaves {
 		if len(l.Bytes) > fleet.MaxBundleBytes {
-			return Tree{}, fleet.NewError(fleet.ErrTooLarge, "bundle", "bundle of tenant %s has %d bytes; the limit is %d", tenant, len(l.Bytes), fleet.MaxBundleBytes)
+			return Tree{}, fleet.NewError(fleet.ErrTooLarge, "bundle",
+				"bundle of tenant %s has %d bytes; the limit is %d", tenant, len(l.Bytes), fleet.MaxBundleBytes)
 		}
 		name := shardName(tenant)
 		if shards[name].Tenants == nil {
@@ -131,7 +132,10 @@ func Read(d fleet.Digest, prev *Index, fetch Fetch) (*Index, error) {
 	if err != nil {
 		return nil, err
 	}
-	index := &Index{Root: d, Tenants: make(map[fleet.TenantID]fleet.Digest, len(prev.Tenants)), shards: make(map[fleet.Digest]shard, len(r.Shards))}
+	index := &Index{
+		Root: d, Tenants: make(map[fleet.TenantID]fleet.Digest, len(prev.Tenants)),
+		shards: make(map[fleet.Digest]shard, len(r.Shards)),
+	}
 	for _, name := range slices.Sorted(maps.Keys(r.Shards)) {
 		m, known := prev.shards[r.Shards[name]]
 		if !known {
@@ -221,7 +225,8 @@ func readRoot(d fleet.Digest, fetch Fetch) (root, error) {
 		return r, fmt.Errorf("read root: %w", err)
 	}
 	if r.Format != format {
-		return r, fleet.NewError(fleet.ErrInvalid, "format", "bundle tree has format %d; this version supports %d", r.Format, format)
+		return r, fleet.NewError(fleet.ErrInvalid, "format", "bundle tree has format %d; this version supports %d",
+			r.Format, format)
 	}
 	return r, nil
 }
@@ -232,7 +237,8 @@ func read(d fleet.Digest, fetch Fetch, v any) error {
 		return err
 	}
 	if len(b) > maxIndexBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "manifest", "tree index has %d bytes; the limit is %d", len(b), maxIndexBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "manifest", "tree index has %d bytes; the limit is %d",
+			len(b), maxIndexBytes)
 	}
 	return fleet.DecodeStrict(b, v)
 }

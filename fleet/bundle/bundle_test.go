@@ -162,7 +162,8 @@ func TestRead_RejectsInvalidInput(t *testing.T) {
 	if _, err := bundle.Read("sha256:../../etc/passwd", nil, fetch(tree)); !errors.Is(err, fleet.ErrInvalid) {
 		t.Errorf("malformed digest: got %v, want ErrInvalid", err)
 	}
-	if _, err := bundle.Build(map[fleet.TenantID][]byte{"t": make([]byte, fleet.MaxBundleBytes+1)}); !errors.Is(err, fleet.ErrTooLarge) {
+	if _, err := bundle.Build(map[fleet.TenantID][]byte{"t": make([]byte, fleet.MaxBundleBytes+1)}); !errors.Is(err,
+		fleet.ErrTooLarge) {
 		t.Errorf("oversized bundle: got %v, want ErrTooLarge", err)
 	}
 }

@@ -20,7 +20,8 @@ const maxInput = 1024
 
 // profile is UTS 46 non-transitional lookup processing. It maps to lower case and NFC, checks bidirectional text and
 // joiners, and verifies that A-labels are canonical.
-var profile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.CheckJoiners(true), idna.StrictDomainName(true), idna.Transitional(false))
+var profile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.CheckJoiners(true), idna.StrictDomainName(true),
+	idna.Transitional(false))
 
 // Canonical returns the canonical form of s: lower-case A-labels without a trailing dot. Errors wrap fleet.ErrInvalid
 // and suggest a correction.
@@ -64,14 +65,16 @@ func checkCommonMistakes(s string) error {
 	case strings.Contains(s, "://"), strings.Contains(s, "/"):
 		return fleet.Invalid("host", "%q is a URL: use only the hostname, such as api.example.com", s)
 	case strings.Contains(s, "*"):
-		return fleet.Invalid("host", "%q has a wildcard that is not the whole first label: use a name such as *.example.com", s)
+		return fleet.Invalid("host",
+			"%q has a wildcard that is not the whole first label: use a name such as *.example.com", s)
 	}
 	bare := strings.Trim(s, "[]")
 	if _, err := netip.ParseAddr(bare); err == nil {
 		return fleet.Invalid("host", "%q is an IP address: protect a DNS name and pass the address with --origin", s)
 	}
 	if _, err := netip.ParseAddrPort(s); err == nil {
-		return fleet.Invalid("host", "%q is an IP address with a port: protect a DNS name and pass the address with --origin", s)
+		return fleet.Invalid("host",
+			"%q is an IP address with a port: protect a DNS name and pass the address with --origin", s)
 	}
 	if strings.Contains(s, ":") {
 		return fleet.Invalid("host", "%q has a port: remove it, because a host is protected on all ports", s)
@@ -123,7 +126,8 @@ func CheckReserved(h, zone fleet.HostName, vendorNames []fleet.HostName) error {
 		base = h
 	}
 	if zone != "" && (base.Within(zone) || zone.Within(base)) {
-		return fleet.Invalid("host", "%s belongs to the edge zone %s: add the name that your clients use, and point it at the edge by CNAME", h, zone)
+		return fleet.Invalid("host",
+			"%s belongs to the edge zone %s: add the name that your clients use, and point it at the edge by CNAME", h, zone)
 	}
 	for _, o := range vendorNames {
 		if o != "" && base.Within(o) {

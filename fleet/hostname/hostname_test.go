@@ -80,12 +80,17 @@ func TestCanonical(t *testing.T) {
 func TestCheckReserved(t *testing.T) {
 	vendorNames := []fleet.HostName{"vendor.example"}
 	got := map[fleet.HostName]bool{}
-	for _, h := range []fleet.HostName{"edge.example.net", "x.edge.example.net", "example.net", "myedge.example.net", "vendor.example", "www.vendor.example", "notvendor.example", "api.example.com", "*.example.net", "*.edge.example.net", "*.vendor.example"} {
+	for _, h := range []fleet.HostName{
+		"edge.example.net", "x.edge.example.net", "example.net", "myedge.example.net", "vendor.example",
+		"www.vendor.example", "notvendor.example", "api.example.com", "*.example.net", "*.edge.example.net",
+		"*.vendor.example",
+	} {
 		got[h] = hostname.CheckReserved(h, "edge.example.net", vendorNames) != nil
 	}
 	want := map[fleet.HostName]bool{
 		"edge.example.net": true, "x.edge.example.net": true, "example.net": true, "myedge.example.net": false,
-		"vendor.example": true, "www.vendor.example": true, "notvendor.example": false, "api.example.com": false, "*.example.net": true, "*.edge.example.net": true, "*.vendor.example": true,
+		"vendor.example": true, "www.vendor.example": true, "notvendor.example": false, "api.example.com": false,
+		"*.example.net": true, "*.edge.example.net": true, "*.vendor.example": true,
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
@@ -94,7 +99,10 @@ func TestCheckReserved(t *testing.T) {
 
 // FuzzCanonical checks that the output parses and that Canonical is idempotent.
 func FuzzCanonical(f *testing.F) {
-	for _, s := range []string{"api.example.com", "BÜCHER.example.com.", "xn--bcher-kva.example.com", "1.2.3.4", "[::1]", "a。b.example.com", "*.x.com", "\xff.com"} {
+	for _, s := range []string{
+		"api.example.com", "BÜCHER.example.com.", "xn--bcher-kva.example.com", "1.2.3.4", "[::1]", "a。b.example.com",
+		"*.x.com", "\xff.com",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -116,7 +124,8 @@ func FuzzCanonical(f *testing.F) {
 
 func TestRecords_Apex(t *testing.T) {
 	for name, want := range map[fleet.HostName]bool{
-		"example.com": true, "example.co.uk": true, "www.example.com": false, "*.example.com": false, "shop.example": false, "shop.internal": false,
+		"example.com": true, "example.co.uk": true, "www.example.com": false, "*.example.com": false,
+		"shop.example": false, "shop.internal": false,
 	} {
 		if got := hostname.IsApex(name); got != want {
 			t.Errorf("IsApex(%s) = %v, want the opposite", name, got)

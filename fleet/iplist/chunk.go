@@ -77,7 +77,8 @@ func AppendPrefixes(list []netip.Prefix, chunk []byte) ([]netip.Prefix, error) {
 		return nil, fleet.NewError(fleet.ErrCorrupt, "chunk", "feed chunk is malformed or unsorted")
 	}
 	if len(chunk) > maxChunkBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d", len(chunk), maxChunkBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d",
+			len(chunk), maxChunkBytes)
 	}
 	var address [16]byte
 	var last netip.Prefix
@@ -133,7 +134,8 @@ func SplitEntries(entries []fleet.BundleEntry) ([][]byte, error) {
 func decodeEntries(chunk []byte) ([]fleet.BundleEntry, error) {
 	var list []fleet.BundleEntry
 	if len(chunk) > maxChunkBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d", len(chunk), maxChunkBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d",
+			len(chunk), maxChunkBytes)
 	}
 	if err := fleet.DecodeStrict(chunk, &list); err != nil {
 		return nil, err

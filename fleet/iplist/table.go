@@ -49,7 +49,8 @@ func (p Place) targets() []string {
 
 // Covers reports whether target covers the address a, located at place.
 func Covers(target string, a netip.Addr, place Place) bool {
-	if strings.Contains(target, "country:") || strings.HasPrefix(target, fleet.TargetASN) || target == fleet.TargetDatacenter {
+	if strings.Contains(target, "country:") || strings.HasPrefix(target, fleet.TargetASN) ||
+		target == fleet.TargetDatacenter {
 		return slices.Contains(place.targets(), target)
 	}
 	p, err := fleet.ParseListPrefix(target)
@@ -240,7 +241,8 @@ func loadFeeds(feeds []fleet.BundleFeed, fetch func(fleet.Digest) ([]byte, error
 				return nil, err
 			}
 			if len(all)+len(prefixes) > fleet.MaxFeedPrefixes {
-				return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds have over %d prefixes", fleet.MaxFeedPrefixes)
+				return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds have over %d prefixes",
+					fleet.MaxFeedPrefixes)
 			}
 			for _, p := range prefixes {
 				all = append(all, listedPrefix{prefix: p, expiries: expiries})

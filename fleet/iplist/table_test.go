@@ -117,7 +117,9 @@ func TestTable_MatchesLinearScan(t *testing.T) {
 		b.Entries = s.put(chunks...)
 		for range r.IntN(3) {
 			list := iplist.Sort([]netip.Prefix{small(), small()})
-			f := fleet.BundleFeed{List: fleet.IPLists[r.IntN(3)], Until: now.Unix() + int64(r.IntN(3)-1), Chunks: s.put(iplist.Split(list)...)}
+			f := fleet.BundleFeed{
+				List: fleet.IPLists[r.IntN(3)], Until: now.Unix() + int64(r.IntN(3)-1), Chunks: s.put(iplist.Split(list)...),
+			}
 			b.Feeds = append(b.Feeds, f)
 			for _, p := range list {
 				entries = append(entries, fleet.BundleEntry{Target: fleet.PrefixTarget(p), List: f.List, Until: f.Until})
@@ -127,7 +129,9 @@ func TestTable_MatchesLinearScan(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		place := iplist.Place{Country: []string{"DE", "FR"}[r.IntN(2)], ASN: 64500 * uint32(r.IntN(2)), Datacenter: r.IntN(2) == 0}
+		place := iplist.Place{
+			Country: []string{"DE", "FR"}[r.IntN(2)], ASN: 64500 * uint32(r.IntN(2)), Datacenter: r.IntN(2) == 0,
+		}
 		for range 20 {
 			a := netip.AddrFrom4([4]byte{10, 0, byte(r.IntN(3)), byte(r.IntN(9))})
 			var want fleet.IPList

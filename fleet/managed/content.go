@@ -89,7 +89,8 @@ func (c Content) Encode() ([]byte, error) {
 		return nil, fmt.Errorf("encode managed rules: %w", err)
 	}
 	if b.Len() > MaxBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d", b.Len(), MaxBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d",
+			b.Len(), MaxBytes)
 	}
 	return b.Bytes(), nil
 }
@@ -97,14 +98,16 @@ func (c Content) Encode() ([]byte, error) {
 // Decode parses and validates the output of Encode.
 func Decode(b []byte) (Content, error) {
 	if len(b) > MaxBytes {
-		return Content{}, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d", len(b), MaxBytes)
+		return Content{}, fleet.NewError(fleet.ErrTooLarge, "content",
+			"the managed rules have %d bytes; the limit is %d", len(b), MaxBytes)
 	}
 	var c Content
 	if err := fleet.DecodeStrict(b, &c); err != nil {
 		return Content{}, fmt.Errorf("decode managed rules: %w", err)
 	}
 	if c.Format != format {
-		return Content{}, fleet.Invalid("format", "the managed rules have format %d, but this version supports %d: upgrade first", c.Format, format)
+		return Content{}, fleet.Invalid("format",
+			"the managed rules have format %d, but this version supports %d: upgrade first", c.Format, format)
 	}
 	return c, c.validate()
 }
@@ -116,7 +119,9 @@ func (c Content) validate() error {
 		return fleet.Invalid("files", "there are no rules: add at least one file that ends in .conf")
 	}
 	if len(c.Files) > maxFiles || len(c.Detectors) > maxEntries || len(c.Exclusions) > maxEntries {
-		return fleet.NewError(fleet.ErrTooLarge, "content", "%d files, %d detectors and %d exclusions; the limits are %d, %d and %d", len(c.Files), len(c.Detectors), len(c.Exclusions), maxFiles, maxEntries, maxEntries)
+		return fleet.NewError(fleet.ErrTooLarge, "content",
+			"%d files, %d detectors and %d exclusions; the limits are %d, %d and %d", len(c.Files), len(c.Detectors),
+			len(c.Exclusions), maxFiles, maxEntries, maxEntries)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Files)) {
 		if !fileName.MatchString(name) {
@@ -125,7 +130,8 @@ func (c Content) validate() error {
 	}
 	for i, d := range c.Detectors {
 		if d.ID <= 0 {
-			return fleet.Invalid("detectors", "detector %d (%q) has no id, so a kill switch cannot disable it: assign a unique number", i+1, d.Message)
+			return fleet.Invalid("detectors",
+				"detector %d (%q) has no id, so a kill switch cannot disable it: assign a unique number", i+1, d.Message)
 		}
 	}
 	return nil

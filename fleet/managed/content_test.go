@@ -45,12 +45,14 @@ func TestDecode_Errors(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, test := range map[string]struct{ text, wantErr string }{
-		"unsupported format":  {strings.Replace(string(good), `"format": 1`, `"format": 2`, 1), "upgrade"},
-		"unknown field":       {strings.Replace(string(good), `"setup"`, `"set-up"`, 1), "set-up"},
-		"path as a name":      {strings.Replace(string(good), "words.data", "../words.data", 1), "invalid file name"},
-		"no rules":            {strings.Replace(string(good), "941.conf", "941.txt", 1), "no rules"},
-		"detector without id": {strings.Replace(string(good), `"id": 945100`, `"id": 0`, 1), `detector 1 ("Found") has no id`},
-		"not JSON":            {"GIF89a", "decode"},
+		"unsupported format": {strings.Replace(string(good), `"format": 1`, `"format": 2`, 1), "upgrade"},
+		"unknown field":      {strings.Replace(string(good), `"setup"`, `"set-up"`, 1), "set-up"},
+		"path as a name":     {strings.Replace(string(good), "words.data", "../words.data", 1), "invalid file name"},
+		"no rules":           {strings.Replace(string(good), "941.conf", "941.txt", 1), "no rules"},
+		"detector without id": {
+			strings.Replace(string(good), `"id": 945100`, `"id": 0`, 1), `detector 1 ("Found") has no id`,
+		},
+		"not JSON": {"GIF89a", "decode"},
 	} {
 		if _, err := managed.Decode([]byte(test.text)); err == nil || !strings.Contains(err.Error(), test.wantErr) {
 			t.Errorf("%s: unexpected error %v", name, err)
@@ -64,8 +66,9 @@ func TestDecode_Errors(t *testing.T) {
 func TestDiff(t *testing.T) {
 	a, b := content(), content()
 	b.Files = map[string]string{
-		"REQUEST-941.conf": strings.Replace(a.Files["REQUEST-941.conf"], "@rx b", "@rx c", 1) + "SecRule ARGS \"@rx n\" \"id:941120,msg:'New'\"\n",
-		"words.data":       "one\n",
+		"REQUEST-941.conf": strings.Replace(a.Files["REQUEST-941.conf"], "@rx b", "@rx c", 1) +
+			"SecRule ARGS \"@rx n\" \"id:941120,msg:'New'\"\n",
+		"words.data": "one\n",
 	}
 	b.Detectors = nil
 	b.Exclusions = []managed.Exclusion{{Rules: []int{941100}, Only: "<", Reason: "prose"}}

@@ -46,7 +46,9 @@ func Diff(a, b Content) []Change {
 		}
 		changes = append(changes, c)
 	}
-	slices.SortFunc(changes, func(x, y Change) int { return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name)) })
+	slices.SortFunc(changes, func(x, y Change) int {
+		return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name))
+	})
 	return changes
 }
 

@@ -37,10 +37,12 @@ func (i Incarnation) Validate() error {
 		return err
 	}
 	if i.Number < 2 {
-		return fleet.Invalid("incarnation", "incarnation %d needs no statement: nodes trust the first incarnation from enrollment", i.Number)
+		return fleet.Invalid("incarnation",
+			"incarnation %d needs no statement: nodes trust the first incarnation from enrollment", i.Number)
 	}
 	if len(i.ManifestKeys) == 0 || len(i.ManifestKeys) > maxManifestKeys {
-		return fleet.Invalid("manifest_keys", "an incarnation must have 1 to %d manifest keys, got %d", maxManifestKeys, len(i.ManifestKeys))
+		return fleet.Invalid("manifest_keys", "an incarnation must have 1 to %d manifest keys, got %d", maxManifestKeys,
+			len(i.ManifestKeys))
 	}
 	for _, k := range i.ManifestKeys {
 		if len(k) != ed25519.PublicKeySize {
@@ -59,24 +61,30 @@ func SignIncarnation(i Incarnation, recovery ed25519.PrivateKey) (fleet.SignedIn
 	if err != nil {
 		return fleet.SignedIncarnation{}, fmt.Errorf("sign incarnation: %w", err)
 	}
-	return fleet.SignedIncarnation{Statement: b, Signature: ed25519.Sign(recovery, append([]byte(incarnationContext), b...))}, nil
+	return fleet.SignedIncarnation{
+		Statement: b, Signature: ed25519.Sign(recovery, append([]byte(incarnationContext), b...)),
+	}, nil
 }
 
 // VerifyIncarnation returns the statement in s. It returns ErrDenied unless s is signed by the recovery key and is for
 // cluster. The caller must check that the incarnation is newer.
 func VerifyIncarnation(s fleet.SignedIncarnation, recovery []byte, cluster fleet.ClusterID) (Incarnation, error) {
 	if len(s.Statement) > maxEncoded {
-		return Incarnation{}, fleet.NewError(fleet.ErrTooLarge, "incarnation", "the statement has %d bytes; the limit is %d", len(s.Statement), maxEncoded)
+		return Incarnation{}, fleet.NewError(fleet.ErrTooLarge, "incarnation",
+			"the statement has %d bytes; the limit is %d", len(s.Statement), maxEncoded)
 	}
-	if len(recovery) != ed25519.PublicKeySize || !ed25519.Verify(recovery, append([]byte(incarnationContext), s.Statement...), s.Signature) {
-		return Incarnation{}, fleet.NewError(fleet.ErrDenied, "incarnation", "the incarnation statement is not signed by the recovery key of cluster %s", cluster)
+	if len(recovery) != ed25519.PublicKeySize ||
+		!ed25519.Verify(recovery, append([]byte(incarnationContext), s.Statement...), s.Signature) {
+		return Incarnation{}, fleet.NewError(fleet.ErrDenied, "incarnation",
+			"the incarnation statement is not signed by the recovery key of cluster %s", cluster)
 	}
 	var i Incarnation
 	if err := fleet.DecodeStrict(s.Statement, &i); err != nil {
 		return Incarnation{}, fmt.Errorf("verify incarnation: %w", err)
 	}
 	if i.Cluster != cluster {
-		return Incarnation{}, fleet.NewError(fleet.ErrDenied, "incarnation", "the statement of incarnation %d is for cluster %s, but this cluster is %s", i.Number, i.Cluster, cluster)
+		return Incarnation{}, fleet.NewError(fleet.ErrDenied, "incarnation",
+			"the statement of incarnation %d is for cluster %s, but this cluster is %s", i.Number, i.Cluster, cluster)
 	}
 	return i, i.Validate()
 }
@@ -102,10 +110,12 @@ func ParseRecoveryKey(b, want []byte) (ed25519.PrivateKey, error) {
 	key, ok := parsed.(ed25519.PrivateKey)
 	if err != nil || !ok {
 		// Omit the parse error because it may quote the key.
-		return nil, fleet.Invalid("recovery-key", "invalid recovery key: the PEM block is not a PKCS #8 Ed25519 key; %s", hint)
+		return nil, fleet.Invalid("recovery-key",
+			"invalid recovery key: the PEM block is not a PKCS #8 Ed25519 key; %s", hint)
 	}
 	if pub, _ := key.Public().(ed25519.PublicKey); want != nil && !pub.Equal(ed25519.PublicKey(want)) {
-		return nil, fleet.NewError(fleet.ErrDenied, "recovery-key", "recovery key %s belongs to another cluster; expected key %s: %s", KeyID(pub), KeyID(want), hint)
+		return nil, fleet.NewError(fleet.ErrDenied, "recovery-key",
+			"recovery key %s belongs to another cluster; expected key %s: %s", KeyID(pub), KeyID(want), hint)
 	}
 	return key, nil
 }

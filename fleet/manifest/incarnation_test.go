@@ -46,8 +46,13 @@ func TestVerifyIncarnation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	changed := fleet.SignedIncarnation{Statement: bytes.Replace(s.Statement, []byte(`"incarnation":2`), []byte(`"incarnation":3`), 1), Signature: s.Signature}
-	wrongContext := fleet.SignedIncarnation{Statement: s.Statement, Signature: ed25519.Sign(recovery, append([]byte("edgefleet head v1\x00"), s.Statement...))}
+	changed := fleet.SignedIncarnation{
+		Statement: bytes.Replace(s.Statement, []byte(`"incarnation":2`), []byte(`"incarnation":3`), 1),
+		Signature: s.Signature,
+	}
+	wrongContext := fleet.SignedIncarnation{
+		Statement: s.Statement, Signature: ed25519.Sign(recovery, append([]byte("edgefleet head v1\x00"), s.Statement...)),
+	}
 	for name, tt := range map[string]struct {
 		s       fleet.SignedIncarnation
 		key     []byte
@@ -61,7 +66,9 @@ func TestVerifyIncarnation(t *testing.T) {
 		"short recovery key":         {s, recoveryPub[:31], "c1"},
 		"empty statement":            {fleet.SignedIncarnation{}, recoveryPub, "c1"},
 		"self-signed":                {byManifestKey, recoveryPub, "c1"},
-		"truncated signature":        {fleet.SignedIncarnation{Statement: s.Statement, Signature: s.Signature[:10]}, recoveryPub, "c1"},
+		"truncated signature": {
+			fleet.SignedIncarnation{Statement: s.Statement, Signature: s.Signature[:10]}, recoveryPub, "c1",
+		},
 	} {
 		if _, err := manifest.VerifyIncarnation(tt.s, tt.key, tt.cluster); !errors.Is(err, fleet.ErrDenied) {
 			t.Errorf("%s: got %v, want ErrDenied", name, err)
@@ -69,7 +76,8 @@ func TestVerifyIncarnation(t *testing.T) {
 	}
 	for name, bad := range map[string]manifest.Incarnation{
 		"no manifest keys": statement(), "first incarnation": {Cluster: "c1", Number: 1, ManifestKeys: [][]byte{manifestPub}},
-		"short key": {Cluster: "c1", Number: 2, ManifestKeys: [][]byte{manifestPub[:5]}}, "no cluster": {Number: 2, ManifestKeys: [][]byte{manifestPub}},
+		"short key":  {Cluster: "c1", Number: 2, ManifestKeys: [][]byte{manifestPub[:5]}},
+		"no cluster": {Number: 2, ManifestKeys: [][]byte{manifestPub}},
 	} {
 		if _, err := manifest.SignIncarnation(bad, recovery); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: got %v, want ErrInvalid", name, err)

@@ -143,7 +143,8 @@ func VerifyAssignment(s fleet.SignedAssignment, node fleet.NodeID, keys []ed2551
 		return a, fmt.Errorf("verify assignment: %w", err)
 	}
 	if a.Node != node {
-		return a, fleet.NewError(fleet.ErrDenied, "node", "the assignment is for node %.64s, but this node is %s", a.Node, node)
+		return a, fleet.NewError(fleet.ErrDenied, "node", "the assignment is for node %.64s, but this node is %s",
+			a.Node, node)
 	}
 	return a, a.Validate()
 }

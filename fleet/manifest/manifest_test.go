@@ -19,7 +19,10 @@ func key(b byte) ed25519.PrivateKey {
 }
 
 func sample() manifest.Manifest {
-	return manifest.Manifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf([]byte("x"))}
+	return manifest.Manifest{
+		Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7},
+		Root: fleet.DigestOf([]byte("x")),
+	}
 }
 
 func TestVerify_RoundTrip(t *testing.T) {
@@ -101,7 +104,8 @@ func FuzzVerify(f *testing.F) {
 	s, _ := manifest.Sign(sample(), k)
 	f.Add([]byte(s.Manifest), s.KeyID, s.Signature)
 	f.Fuzz(func(t *testing.T, h []byte, id string, sig []byte) {
-		got, err := manifest.Verify(fleet.SignedManifest{Manifest: h, KeyID: id, Signature: sig}, []ed25519.PublicKey{k.Public().(ed25519.PublicKey)})
+		got, err := manifest.Verify(fleet.SignedManifest{Manifest: h, KeyID: id, Signature: sig},
+			[]ed25519.PublicKey{k.Public().(ed25519.PublicKey)})
 		if err == nil && got.Validate() != nil {
 			t.Errorf("verified an invalid manifest %+v", got)
 		}
@@ -114,7 +118,8 @@ func TestVerifyAssignment(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := fleet.Assignment{
-		Node: "edge-1", Version: fleet.Version{Incarnation: 1, Generation: 7}, Rollout: "r1", Epoch: 1, Release: "1.2.3", Digest: fleet.DigestOf([]byte("x")),
+		Node: "edge-1", Version: fleet.Version{Incarnation: 1, Generation: 7}, Rollout: "r1", Epoch: 1,
+		Release: "1.2.3", Digest: fleet.DigestOf([]byte("x")),
 		Step: fleet.StepSwitch, Expires: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Probation: 30,
 	}
 	s, err := manifest.SignAssignment(a, key)
@@ -128,7 +133,8 @@ func TestVerifyAssignment(t *testing.T) {
 	if _, err := manifest.VerifyAssignment(s, "edge-2", keys); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("other node: got %v, want ErrDenied", err)
 	}
-	if _, err := manifest.Verify(fleet.SignedManifest{Manifest: s.Assignment, KeyID: s.KeyID, Signature: s.Signature}, keys); !errors.Is(err, fleet.ErrDenied) {
+	if _, err := manifest.Verify(fleet.SignedManifest{Manifest: s.Assignment, KeyID: s.KeyID, Signature: s.Signature},
+		keys); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("verified as a manifest: got %v, want ErrDenied", err)
 	}
 	s.Assignment = append([]byte(nil), s.Assignment...)

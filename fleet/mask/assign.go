@@ -60,7 +60,8 @@ func (m *Masker) assignmentAt(text string, i int) (span, bool) {
 		}
 		return span{start, valueEnd(text, start, nextProseField)}, true
 	}
-	if name == "" || !m.sensitive(decode(name)) && !isSensitivePhrase(before, name) || c == ':' && isPrefixOrType(before, text[i:]) {
+	if name == "" || !m.sensitive(decode(name)) && !isSensitivePhrase(before, name) ||
+		c == ':' && isPrefixOrType(before, text[i:]) {
 		return span{}, false
 	}
 	start := i + len(assignOperator.FindString(text[i:]))
@@ -83,7 +84,9 @@ func isSensitivePhrase(before, name string) bool {
 	}
 	first := lastWord(before)
 	joined := first + fold(name)
-	return namePairs[joined] || slices.ContainsFunc(nameParts, func(part string) bool { return len(part) > len(first) && strings.HasPrefix(joined, part) })
+	return namePairs[joined] || slices.ContainsFunc(nameParts, func(part string) bool {
+		return len(part) > len(first) && strings.HasPrefix(joined, part)
+	})
 }
 
 var jsonLiteral = regexp.MustCompile(`^(\*|[\w.+\-]+)\s*[,}\]]`)
@@ -96,7 +99,8 @@ func nameBefore(text string, i int) (name span, quoted bool) {
 		end--
 	}
 	start := end
-	for start > max(0, end-maxName) && (isAlnum(text[start-1]) || text[start-1] > '~' || strings.IndexByte("_.-[]%", text[start-1]) >= 0) {
+	for start > max(0, end-maxName) && (isAlnum(text[start-1]) || text[start-1] > '~' ||
+		strings.IndexByte("_.-[]%", text[start-1]) >= 0) {
 		start--
 	}
 	quoted = strings.ContainsAny(text[end:i], `"'`)
@@ -109,7 +113,8 @@ func isPrefixOrType(before, after string) bool {
 	if strings.HasSuffix(before, "$") {
 		return isGraphQLArgument(before)
 	}
-	return len(after) > 1 && isAlnum(after[1]) && (strings.HasSuffix(before, "://") || strings.HasSuffix(before, "<") || strings.HasSuffix(before, "</"))
+	return len(after) > 1 && isAlnum(after[1]) && (strings.HasSuffix(before, "://") || strings.HasSuffix(before, "<") ||
+		strings.HasSuffix(before, "</"))
 }
 
 // isGraphQLArgument reports whether before ends inside parentheses.
@@ -261,7 +266,8 @@ func (m *Masker) sensitiveFields(text string, fields []field) []span {
 	var spans []span
 	for i, f := range fields {
 		entries[i] = entry{unescape(f.name), f.decoded(text)}
-		if m.sensitive(entries[i].name) && !strings.HasPrefix(entries[i].value, "$") && !strings.HasSuffix(text[:f.whole.start], "$") {
+		if m.sensitive(entries[i].name) && !strings.HasPrefix(entries[i].value, "$") &&
+			!strings.HasSuffix(text[:f.whole.start], "$") {
 			spans = append(spans, f.value)
 		}
 	}

@@ -85,7 +85,8 @@ func (m *Masker) isRedundant(values []request.Value, i int) bool {
 	if isRoot(p, "uri") || isRoot(p, "path") || p[len(p)-1][0] == "percent" {
 		return true
 	}
-	if i+1 == len(values) || len(values[i+1].Point) <= len(p) || slices.ContainsFunc(m.unparsed, func(b fleet.Point) bool { return within(p, b) }) {
+	if i+1 == len(values) || len(values[i+1].Point) <= len(p) ||
+		slices.ContainsFunc(m.unparsed, func(b fleet.Point) bool { return within(p, b) }) {
 		return false
 	}
 	format := values[i+1].Point[len(p)][0]
@@ -107,7 +108,8 @@ func (m *Masker) collectText(text string, secrets map[string]bool, depth int) {
 	found := m.credentials(text)
 	for _, at := range found {
 		value := strings.Trim(text[at.start:at.end], `\"' `)
-		if !hasAlnum(value) || isLiteral(value) || strings.HasPrefix(value, "$") && graphQLVariable.FindString(value) == value {
+		if !hasAlnum(value) || isLiteral(value) ||
+			strings.HasPrefix(value, "$") && graphQLVariable.FindString(value) == value {
 			continue
 		}
 		secrets[value], secrets[decode(value)] = true, true
@@ -255,7 +257,8 @@ func (m *Masker) collectLabeled(r *request.Request, secrets map[string]bool) {
 		for i, e := range g.entries {
 			// An XML attribute names its element. So does the name of a list item that has no recognizable value field.
 			p := g.points[i][:len(g.points[i])-1]
-			isItem := len(values) == 0 && len(p) > 0 && p[len(p)-1][0] == "array" && slices.Contains([]string{"name", "key", "field"}, fold(e.name))
+			isItem := len(values) == 0 && len(p) > 0 && p[len(p)-1][0] == "array" &&
+				slices.Contains([]string{"name", "key", "field"}, fold(e.name))
 			if len(p) > 0 && (isItem || strings.HasPrefix(e.name, "@")) && m.isSensitiveLabel(e) {
 				found = append(found, p)
 			}
@@ -357,7 +360,8 @@ func (m *Masker) hidePart(p fleet.Point, ruleID string) {
 // collect adds the secrets in v: its raw and decoded value, and the credentials of an Authorization header. JWT headers
 // and JSON literals are skipped, because they are not specific to a request.
 func collect(secrets map[string]bool, v request.Value) {
-	if slices.ContainsFunc(v.Point, func(e []string) bool { return len(e) == 2 && e[1] == "jwt_header" }) || isLiteral(v.Raw) {
+	if slices.ContainsFunc(v.Point, func(e []string) bool { return len(e) == 2 && e[1] == "jwt_header" }) ||
+		isLiteral(v.Raw) {
 		return
 	}
 	for _, s := range []string{v.Raw, v.Value} {

@@ -91,7 +91,8 @@ func (m *Masker) excerpt(v request.Value, l locator) string {
 	whole := isRoot(v.Point, "uri") || isRoot(v.Point, "path")
 	if whole || isSegment(v.Point) {
 		path := m.rawPath()
-		if document := path[documentStart(path):]; document != "" && l.matches(document) && !m.hidesRoot("path") && !m.hidesRoot("uri") {
+		if document := path[documentStart(path):]; document != "" && l.matches(document) && !m.hidesRoot("path") &&
+			!m.hidesRoot("uri") {
 			return m.excerptText(decode(replaceRanges(document, m.occurrences(document))), l, maxNesting)
 		}
 		if isRoot(v.Point, "path") || whole && l.matches(path) {
@@ -112,7 +113,8 @@ func (m *Masker) beforePercent(v request.Value) request.Value {
 	}
 	for _, outer := range m.request.All() {
 		if len(outer.Point) < len(v.Point) && within(v.Point, outer.Point) &&
-			!slices.ContainsFunc(v.Point[len(outer.Point):], func(e []string) bool { return e[0] != "percent" }) && len(ownFields(outer.Value)) > 0 {
+			!slices.ContainsFunc(v.Point[len(outer.Point):], func(e []string) bool { return e[0] != "percent" }) &&
+			len(ownFields(outer.Value)) > 0 {
 			return outer
 		}
 	}

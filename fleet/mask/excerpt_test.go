@@ -159,11 +159,13 @@ func TestMasker_Excerpts(t *testing.T) {
 		"INI file":               {"[db]\nref = abc\napp = $(id)", "$(id)", "$(id)"},
 		"unquoted object":        {"{ref:abc,app:$(id)", "$(id)", "$(id)"},
 		"array":                  {`[1,"abc","$(id)"`, "$(id)", "$(id)"},
-		"multipart form":         {"form-data; name=\"a\"\r\n\r\nabc\r\n--b\r\nform-data; name=\"b\"\r\n\r\n$(id)", "$(id)", "$(id)"},
-		"bare query values":      {"/cb?abc&q=$(id)&def#ghi", "$(id)", "$(id)"},
-		"escaped name":           {`{"pass\u0077ord":"abc $(id)"`, "$(id)", "*"},
-		"match not found":        {"a=abc&b=def", "other", "*"},
-		"unrelated value":        {"abc def", "other", "*"},
+		"multipart form": {
+			"form-data; name=\"a\"\r\n\r\nabc\r\n--b\r\nform-data; name=\"b\"\r\n\r\n$(id)", "$(id)", "$(id)",
+		},
+		"bare query values": {"/cb?abc&q=$(id)&def#ghi", "$(id)", "$(id)"},
+		"escaped name":      {`{"pass\u0077ord":"abc $(id)"`, "$(id)", "*"},
+		"match not found":   {"a=abc&b=def", "other", "*"},
+		"unrelated value":   {"abc def", "other", "*"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if diff := cmp.Diff([]string{test.want}, excerptsOf(test.value, test.fragment)); diff != "" {
@@ -206,7 +208,9 @@ func TestMasker_Point(t *testing.T) {
 // The mask test command shows that the fields of a container are not sent with a match in one of them.
 func TestSet_TestHidesFieldsOfContainer(t *testing.T) {
 	const referer = "https://shop.example/cb?code=abc&q=def"
-	want := mask.Sample{Point: "header.REFERER", Before: referer, After: "https://shop.example/cb?code=*&q=*", By: mask.ByContainer}
+	want := mask.Sample{
+		Point: "header.REFERER", Before: referer, After: "https://shop.example/cb?code=*&q=*", By: mask.ByContainer,
+	}
 	if got := mask.Default().Test(parse("/", "", "", "Referer", referer)); !slices.Contains(got, want) {
 		t.Errorf("samples = %+v, want them to contain %+v", got, want)
 	}
@@ -230,7 +234,8 @@ func FuzzExcerpts(f *testing.F) {
 // BenchmarkExcerpts measures values of the maximum size that are expensive to search.
 func BenchmarkExcerpts(b *testing.B) {
 	for name, unit := range map[string]string{
-		"prose": "lorem ipsum ", "tags": `<a b="<a c='`, "pairs": "a=%2541&", "strings": `{"a":"\"`, "names": "pw:", "quoted": `"pw":1,`,
+		"prose": "lorem ipsum ", "tags": `<a b="<a c='`, "pairs": "a=%2541&", "strings": `{"a":"\"`, "names": "pw:",
+		"quoted": `"pw":1,`,
 		"base64": "YWJjZGVm ", "digits": "1", "segments": "/auth", "elements": "<pw>", "arguments": "(pw:$a){",
 	} {
 		b.Run(name, func(b *testing.B) {

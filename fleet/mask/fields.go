@@ -81,7 +81,8 @@ func tagAt(text string, start int) (tag, bool) {
 			content, _, _ := strings.Cut(text[value+1:], text[value:value+1])
 			i = value + 1 + len(content)
 			whole := span{name.start, min(i+1, len(text))}
-			t.attributes = append(t.attributes, field{text[name.start:name.end], whole, span{value + 1, i}, html.UnescapeString})
+			t.attributes = append(t.attributes,
+				field{text[name.start:name.end], whole, span{value + 1, i}, html.UnescapeString})
 		}
 	}
 	t.span = span{start, min(i, len(text))}
@@ -152,11 +153,13 @@ func markupFields(text string) []field {
 	return fields
 }
 
-var eventHandler = regexp.MustCompile(`^on(?:error|load|click|focus|blur|toggle|mouse|key|pointer|animation|begin|start|change|input|submit)`)
+var eventHandler = regexp.MustCompile(
+	`^on(?:error|load|click|focus|blur|toggle|mouse|key|pointer|animation|begin|start|change|input|submit)`)
 
 // objectStart matches the start of a JSON, JavaScript, Python or GraphQL object, a member of a cut-off
 // object, or the start of an array of strings.
-var objectStart = regexp.MustCompile(`[{(]\s*(?:"[^"]{0,128}"|'[^']{0,128}'|\w{1,64})\s*(?::|=>)\s*["'\d\[{*$tfn-]|"[\w\-]{1,64}"\s*:\s*["\d\[{]|^\s*\[[\s\[\d,]*["']`)
+var objectStart = regexp.MustCompile(
+	`[{(]\s*(?:"[^"]{0,128}"|'[^']{0,128}'|\w{1,64})\s*(?::|=>)\s*["'\d\[{*$tfn-]|"[\w\-]{1,64}"\s*:\s*["\d\[{]|^\s*\[[\s\[\d,]*["']`)
 
 // objectFields returns the strings and numbers from the first object to the end of text.
 func objectFields(text string) []field {
@@ -235,7 +238,9 @@ func pairFields(text string) []field {
 			fields[n-1].whole.end, fields[n-1].value.end = at[0], at[0]
 		}
 		inQuery = separator == '?' || separator == '&' || separator == '#'
-		fields = append(fields, field{decode(text[at[2]:at[3]]), span{at[0], len(text)}, span{at[1], len(text)}, unescapePair})
+		fields = append(fields, field{
+			decode(text[at[2]:at[3]]), span{at[0], len(text)}, span{at[1], len(text)}, unescapePair,
+		})
 	}
 	if len(fields) > 0 && text[fields[0].whole.start] == '&' {
 		if i := strings.IndexByte(text[:fields[0].whole.start], '?'); i >= 0 { // the query starts with a bare value
@@ -294,7 +299,9 @@ func lineFields(text string) []field {
 	if strings.Count(text, ":")+strings.Count(text, " =") < 2 {
 		return nil
 	}
-	starts := slices.DeleteFunc(lineStart.FindAllStringSubmatchIndex(text, -1), func(at []int) bool { return strings.HasPrefix(text[at[1]:], "//") })
+	starts := slices.DeleteFunc(lineStart.FindAllStringSubmatchIndex(text, -1), func(at []int) bool {
+		return strings.HasPrefix(text[at[1]:], "//")
+	})
 	if len(starts) < 2 {
 		return nil
 	}
@@ -305,7 +312,9 @@ func lineFields(text string) []field {
 			end = starts[i+1][0]
 		}
 		value := strings.TrimRight(text[at[1]:end], "\r\n")
-		fields = append(fields, field{text[at[2]:at[3]], span{at[0], end}, span{at[1], at[1] + len(value)}, strings.TrimSpace})
+		fields = append(fields, field{
+			text[at[2]:at[3]], span{at[0], end}, span{at[1], at[1] + len(value)}, strings.TrimSpace,
+		})
 	}
 	return fields
 }

@@ -110,7 +110,8 @@ func compile(b fleet.BundleRule, conditions Conditions) (rule, error) {
 			return rule{}, err
 		}
 		if request.IsName(r.point) {
-			return rule{}, fleet.Invalid("point", "%q selects names, but a mask hides values: use %q", r.point[len(r.point)-1][0], strings.Replace(r.point[len(r.point)-1][0], "_name", "_all", 1))
+			return rule{}, fleet.Invalid("point", "%q selects names, but a mask hides values: use %q",
+				r.point[len(r.point)-1][0], strings.Replace(r.point[len(r.point)-1][0], "_name", "_all", 1))
 		}
 		if r.point[0][0] == "any" {
 			r.name, r.point = fold(r.point[0][1]), nil
@@ -119,10 +120,13 @@ func compile(b fleet.BundleRule, conditions Conditions) (rule, error) {
 	if b.Spec.Pattern != "" {
 		re, err := regexp.Compile(b.Spec.Pattern)
 		if err != nil {
-			return rule{}, fleet.Invalid("pattern", "the pattern %q is not an RE2 regular expression: %v", b.Spec.Pattern, err)
+			return rule{}, fleet.Invalid("pattern", "the pattern %q is not an RE2 regular expression: %v",
+				b.Spec.Pattern, err)
 		}
 		if re.MatchString("") {
-			return rule{}, fleet.Invalid("pattern", "the pattern %q matches the empty string and therefore every value: require at least one character", b.Spec.Pattern)
+			return rule{}, fleet.Invalid("pattern",
+				"the pattern %q matches the empty string and therefore every value: require at least one character",
+				b.Spec.Pattern)
 		}
 		r.pattern = re
 	}

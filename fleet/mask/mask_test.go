@@ -24,13 +24,17 @@ func parse(uri, contentType, body string, headers ...string) *request.Request {
 	for i := 0; i+1 < len(headers); i += 2 {
 		h.Add(headers[i], headers[i+1])
 	}
-	return request.Parse(request.Input{Method: "POST", Host: "shop.example.com", URI: uri, Header: h, Body: []byte(body)}, request.Limits{})
+	return request.Parse(request.Input{
+		Method: "POST", Host: "shop.example.com", URI: uri, Header: h, Body: []byte(body),
+	}, request.Limits{})
 }
 
 func TestDefault_CommonSpellings(t *testing.T) {
 	for _, name := range []string{
-		"token", "password", "passwd", "pwd", "secret", "api_key", "apikey", "api-key", "API_KEY", "access_token", "refreshToken",
-		"client_secret", "email", "user_email", "cc_number", "card-number", "cvv", "SSN", "user[password]", "new.password", "csrf_token",
+		"token", "password", "passwd", "pwd", "secret", "api_key", "apikey", "api-key", "API_KEY",
+		"access_token", "refreshToken",
+		"client_secret", "email", "user_email", "cc_number", "card-number", "cvv", "SSN", "user[password]",
+		"new.password", "csrf_token",
 	} {
 		r := parse("/?"+name+"=abcdefgh", "", "")
 		m := mask.Default().Apply(r)
@@ -43,7 +47,9 @@ func TestDefault_CommonSpellings(t *testing.T) {
 			t.Errorf("%s is masked: %v", name, p)
 		}
 	}
-	for _, name := range []string{"Authorization", "proxy-authorization", "Cookie", "Set-Cookie", "X-Api-Key", "x-auth-token"} {
+	for _, name := range []string{
+		"Authorization", "proxy-authorization", "Cookie", "Set-Cookie", "X-Api-Key", "x-auth-token",
+	} {
 		if p := mask.Default().Apply(parse("/", "", "", name, "abcdefgh")).Points(); len(p) != 1 {
 			t.Errorf("header %s is not masked: %v", name, p)
 		}
@@ -51,7 +57,8 @@ func TestDefault_CommonSpellings(t *testing.T) {
 }
 
 func TestMasker_MasksRepeatedSecret(t *testing.T) {
-	r := parse("/reset?password=S3cr%26t%2F%22x&q=1", form, "pin=42&a=1", "Authorization", "Basic dXNlcjpodW50ZXIy", "Referer", "https://x/?api_key=fromreferer")
+	r := parse("/reset?password=S3cr%26t%2F%22x&q=1", form, "pin=42&a=1", "Authorization", "Basic dXNlcjpodW50ZXIy",
+		"Referer", "https://x/?api_key=fromreferer")
 	m := mask.Default().Apply(r)
 	for in, want := range map[string]string{
 		"":                                "",
@@ -88,22 +95,30 @@ func TestMasker_Value(t *testing.T) {
 	post := fleet.Point{{"post"}}
 	field := fleet.Point{{"post"}, {"form_urlencoded", "note"}}
 	multipart := "--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"x\"\r\n\r\nsome file\r\n--b--\r\n"
-	truncated := request.Parse(request.Input{URI: "/", Header: http.Header{"Content-Type": {form}}, Body: []byte("note=hello"), Truncated: true}, request.Limits{})
+	truncated := request.Parse(request.Input{
+		URI: "/", Header: http.Header{"Content-Type": {form}}, Body: []byte("note=hello"), Truncated: true,
+	}, request.Limits{})
 	for name, test := range map[string]struct {
 		r     *request.Request
 		point fleet.Point
 		want  string
 	}{
-		"field next to a secret":     {parse("/", form, "note=hello&pin=1"), field, "hello"},
-		"one-byte secret":            {parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*"},
-		"raw body with a secret":     {parse("/", form, "note=hello&pin=1"), post, "*"},
-		"raw body without a secret":  {parse("/", form, "note=hello"), post, "*"},
-		"raw body with files":        {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
-		"body of unknown format":     {parse("/", "text/plain", "hello"), post, "*"},
-		"broken json":                {parse("/", "application/json", `{"a":`), post, "*"},
-		"field of a truncated body":  {truncated, field, "*"},
-		"below a sensitive json key": {parse("/", "application/json", `{"token":{"v":"ab"}}`), fleet.Point{{"post"}, {"json_doc"}, {"hash", "token"}, {"hash", "v"}}, "*"},
-		"argument with json inside":  {parse(`/?q={"pwd":"ab"}`, "", ""), fleet.Point{{"get", "q"}}, "*"},
+		"field next to a secret": {parse("/", form, "note=hello&pin=1"), field, "hello"},
+		"one-byte secret": {
+			parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*",
+		},
+		"raw body with a secret":    {parse("/", form, "note=hello&pin=1"), post, "*"},
+		"raw body without a secret": {parse("/", form, "note=hello"), post, "*"},
+		"raw body with files":       {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
+		"body of unknown format":    {parse("/", "text/plain", "hello"), post, "*"},
+		"broken json":               {parse("/", "application/json", `{"a":`), post, "*"},
+		"field of a truncated body": {truncated, field, "*"},
+		"below a sensitive json key": {
+			parse("/", "application/json", `{"token":{"v":"ab"}}`),
+			fleet.Point{{"post"}, {"json_doc"}, {"hash", "token"}, {"hash", "v"}},
+			"*",
+		},
+		"argument with json inside": {parse(`/?q={"pwd":"ab"}`, "", ""), fleet.Point{{"get", "q"}}, "*"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := mask.Default().Apply(test.r).Value(test.point, "hello"); got != test.want {
@@ -116,7 +131,9 @@ func TestMasker_Value(t *testing.T) {
 func TestMasker_NilSetHidesEverything(t *testing.T) {
 	var s *mask.Set
 	m := s.Apply(parse("/a?b=c", form, "d=e"))
-	got := []string{m.String("x"), m.Path("/a"), m.Value(fleet.Point{{"uri"}}, "/a?b=c"), m.Value(fleet.Point{{"get", "b"}}, "c")}
+	got := []string{
+		m.String("x"), m.Path("/a"), m.Value(fleet.Point{{"uri"}}, "/a?b=c"), m.Value(fleet.Point{{"get", "b"}}, "c"),
+	}
 	got = append(got, m.Points()...)
 	if i := slices.IndexFunc(got, func(s string) bool { return s != "*" }); i >= 0 {
 		t.Errorf("output %d is %q, want *", i, got[i])

@@ -9,22 +9,27 @@ import (
 var (
 	// nameParts match anywhere in a name, after punctuation is removed.
 	nameParts = []string{
-		"token", "password", "passwd", "passphrase", "passcode", "pwd", "secret", "credential", "authorization", "cookie", "jwt",
+		"token", "password", "passwd", "passphrase", "passcode", "pwd", "secret", "credential", "authorization",
+		"cookie", "jwt",
 		"session", "sessid", "signature", "mnemonic", "seedphrase", "recoveryphrase", "securityanswer", "codeverifier",
-		"samlresponse", "connectionstring", "email", "ccnum", "cardnum", "creditcard", "cvv", "accountnumber", "routingnumber",
+		"samlresponse", "connectionstring", "email", "ccnum", "cardnum", "creditcard", "cvv", "accountnumber",
+		"routingnumber",
 		"socialsecurity", "passport", "passwort", "kennwort", "contrasena", "motdepasse",
 	}
 	// nameWords match a whole word of a name, in the singular or plural.
 	nameWords = []string{
-		"pass", "pw", "psw", "pswd", "psk", "senha", "auth", "bearer", "assertion", "sig", "hmac", "csrf", "xsrf", "sess", "sid",
+		"pass", "pw", "psw", "pswd", "psk", "senha", "auth", "bearer", "assertion", "sig", "hmac", "csrf",
+		"xsrf", "sess", "sid",
 		"pin", "otp", "totp", "hotp", "mfa", "cvc", "csc", "ssn", "iban",
 	}
 	// namePairs match a qualifier followed by a noun, with or without a word boundary: apiKey, api_key and apikey.
 	// The nouns alone are too common to mask.
 	namePairs = pairs(map[string]string{
-		"code": "access activation auth backup card confirm confirmation invite login mfa onetime otp pin recovery reset security sms " +
+		"code": "access activation auth backup card confirm confirmation invite login mfa onetime otp pin recovery " +
+			"reset security sms " +
 			"twofactor 2fa verification verify",
-		"key": "access account activation api app application auth client consumer encryption hmac licence license master private " +
+		"key": "access account activation api app application auth client consumer encryption hmac licence license " +
+			"master private " +
 			"recovery reset shared signing ssh stream subscription transaction",
 		"pass": "admin confirm current db login new old root user",
 		"pw":   "admin confirm current db login new old root user",
@@ -119,7 +124,10 @@ type entry struct{ name, value string }
 
 // The last words of field names that carry a name, and of those that carry the corresponding value.
 var (
-	labelWords = []string{"name", "key", "field", "id", "type", "label", "param", "parameter", "property", "attribute", "header", "path", "k", "n"}
+	labelWords = []string{
+		"name", "key", "field", "id", "type", "label", "param", "parameter", "property", "attribute", "header",
+		"path", "k", "n",
+	}
 	valueWords = []string{"value", "values", "val", "v", "text", "content", "data", "string", "input", "answer", "default"}
 )
 
@@ -128,7 +136,8 @@ const maxLabel = 64
 
 // isSensitiveLabel reports whether e gives a sensitive name as data, as in name="password".
 func (m *Masker) isSensitiveLabel(e entry) bool {
-	return len(e.value) <= maxLabel && slices.Contains(labelWords, lastWord(e.name)) && m.sensitive(strings.TrimSpace(e.value))
+	return len(e.value) <= maxLabel && slices.Contains(labelWords, lastWord(e.name)) &&
+		m.sensitive(strings.TrimSpace(e.value))
 }
 
 // labeled returns the indexes of the entries that another entry gives a sensitive name. It recognizes
@@ -161,7 +170,10 @@ func (m *Masker) labeled(entries []entry) []int {
 }
 
 func isIdentifier(s string) bool {
-	return len(s) <= maxLabel && !strings.ContainsFunc(s, func(r rune) bool { return r > 'z' || !isAlnum(byte(r)) && r != '_' && r != '-' })
+	return len(s) <= maxLabel && !strings.ContainsFunc(s, func(r rune) bool {
+		return r > 'z' ||
+			!isAlnum(byte(r)) && r != '_' && r != '-'
+	})
 }
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }

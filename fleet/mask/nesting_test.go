@@ -58,13 +58,16 @@ func TestMasker_NestedSecrets(t *testing.T) {
 			}
 			point, parameter := m.Point(v.Point)
 			values := []request.Value{v}
-			out = slices.Concat(out, []string{point, parameter}, m.Excerpts([]mask.Match{{Values: values, Fragment: v.Value}}))
+			out = slices.Concat(out, []string{point, parameter},
+				m.Excerpts([]mask.Match{{Values: values, Fragment: v.Value}}))
 			if !hasMarker(v.Value) {
 				continue
 			}
 			// Percent-decoding a whole document can merge the attack with a secret, or make the document unparsable.
 			visible := c.Visible && len(r.Problems()) == 0 && !strings.Contains(point, ".percent")
-			for _, match := range []mask.Match{{Values: values, Fragment: masktest.Marker}, {Values: values, Detect: hasMarker}} {
+			for _, match := range []mask.Match{
+				{Values: values, Fragment: masktest.Marker}, {Values: values, Detect: hasMarker},
+			} {
 				excerpts := m.Excerpts([]mask.Match{match})
 				if visible && !slices.ContainsFunc(excerpts, hasMarker) {
 					t.Errorf("%s: excerpts of %s = %q, want the attack", c.Name, request.PointString(v.Point), excerpts)

@@ -9,8 +9,10 @@ import (
 var (
 	// secretRoutes are the last words of segments that a secret usually follows, as in /reset-password/SECRET.
 	secretRoutes = []string{
-		"token", "password", "passwd", "passcode", "pwd", "pw", "secret", "apikey", "key", "session", "sessionid", "sid", "jwt", "otp",
-		"pin", "sig", "signature", "reset", "recover", "verify", "verification", "confirm", "confirmation", "activate", "activation",
+		"token", "password", "passwd", "passcode", "pwd", "pw", "secret", "apikey", "key", "session", "sessionid",
+		"sid", "jwt", "otp",
+		"pin", "sig", "signature", "reset", "recover", "verify", "verification", "confirm", "confirmation",
+		"activate", "activation",
 		"invite", "invitation", "unlock", "unsubscribe", "magic", "magiclink", "forgot", "ssn", "iban",
 	}
 	// credentialRoutes are words of segments that either a secret or more route names follow, as in /auth/realms/shop.
@@ -49,7 +51,8 @@ func (m *Masker) secretSegments(path string) []span {
 			continue
 		}
 		expectSecret = expectSecret || precedesSecret(words) || m.isTenantName(segment)
-		afterCredential = afterCredential || expectSecret || slices.Contains(credentialRoutes, lastWord(segment)) || isSensitiveName(segment)
+		afterCredential = afterCredential || expectSecret || slices.Contains(credentialRoutes, lastWord(segment)) ||
+			isSensitiveName(segment)
 	}
 	return spans
 }
@@ -68,13 +71,16 @@ func precedesSecret(words []string) bool {
 }
 
 func isRouteName(segment string, words []string) bool {
-	return len(words) > 0 && isIdentifier(strings.ReplaceAll(segment, ".", "")) && !slices.ContainsFunc(words, func(w string) bool {
-		return !slices.Contains(routeWords, w) && (len(w) > 1 || !isDigit(w[0]))
-	})
+	return len(words) > 0 && isIdentifier(strings.ReplaceAll(segment, ".", "")) && !slices.ContainsFunc(words,
+		func(w string) bool {
+			return !slices.Contains(routeWords, w) && (len(w) > 1 || !isDigit(w[0]))
+		})
 }
 
 func isPlainSegment(segment string, words []string) bool {
-	return plainSegment.MatchString(segment) && !slices.ContainsFunc(words, func(w string) bool { return len(w) > maxPlainSegment })
+	return plainSegment.MatchString(segment) && !slices.ContainsFunc(words, func(w string) bool {
+		return len(w) > maxPlainSegment
+	})
 }
 
 // secretsInURLs applies secretSegments to the paths in text.
@@ -100,7 +106,8 @@ func (m *Masker) Path(target string) string {
 	if m.unsearchable(path) || m.hidesRoot("path") || m.hidesRoot("uri") {
 		return Hidden
 	}
-	spans := slices.Concat(m.occurrences(path), m.secretSegments(path), m.patternMatches(path), findShapes(credentialShapes, path))
+	spans := slices.Concat(m.occurrences(path), m.secretSegments(path), m.patternMatches(path),
+		findShapes(credentialShapes, path))
 	start, document := 0, documentStart(path)
 	for s := range strings.SplitSeq(path, "/") {
 		if plain := decode(s); s != "" && start >= document || plain != s && len(randomTokens(plain)) > 0 {

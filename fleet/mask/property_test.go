@@ -68,7 +68,8 @@ var carriers = map[string]carrier{
 		return "/", "", "", []string{"Cookie", "theme=1; SID=" + strings.ReplaceAll(s, ";", "x")}
 	},
 	"multipart": func(s string) (string, string, string, []string) {
-		return "/", "multipart/form-data; boundary=b0undary", "--b0undary\r\nContent-Disposition: form-data; name=\"pwd\"\r\n\r\n" + s + "\r\n--b0undary--\r\n", nil
+		return "/", "multipart/form-data; boundary=b0undary",
+			"--b0undary\r\nContent-Disposition: form-data; name=\"pwd\"\r\n\r\n" + s + "\r\n--b0undary--\r\n", nil
 	},
 }
 
@@ -92,8 +93,10 @@ func encodedForms(s string) map[string]string {
 	}
 	quoted := quote(s)
 	return map[string]string{
-		"plain": s, "query-escaped": url.QueryEscape(s), "path-escaped": url.PathEscape(s), "lower hex": strings.ToLower(url.QueryEscape(s)),
-		"every byte escaped": percent.String(), "doubly escaped": url.QueryEscape(url.QueryEscape(s)), "json": quoted[1 : len(quoted)-1],
+		"plain": s, "query-escaped": url.QueryEscape(s), "path-escaped": url.PathEscape(s),
+		"lower hex":          strings.ToLower(url.QueryEscape(s)),
+		"every byte escaped": percent.String(), "doubly escaped": url.QueryEscape(url.QueryEscape(s)),
+		"json":   quoted[1 : len(quoted)-1],
 		"base64": base64.StdEncoding.EncodeToString([]byte(s)), "base64url": base64.RawURLEncoding.EncodeToString([]byte(s)),
 		"base64 among others":   base64.StdEncoding.EncodeToString([]byte("user:" + s + "!")),
 		"base64 at offset two":  base64.StdEncoding.EncodeToString([]byte("us" + s + "!!")),

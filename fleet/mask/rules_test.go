@@ -60,33 +60,75 @@ func TestTenantRule_MasksEveryOccurrence(t *testing.T) {
 	}{
 		"an argument":                  {`[["get","kunde"]]`, "", parse("/?kunde="+url.QueryEscape(value), "", "")},
 		"argument via the query alias": {`[["query","kunde"]]`, "", parse("/?kunde="+url.QueryEscape(value), "", "")},
-		"duplicate":                    {`[["get","kunde"]]`, "", parse("/?kunde=other&kunde="+url.QueryEscape(value), "", "")},
-		"path segment":                 {`[["path","1"]]`, "", parse("/kunden/"+url.PathEscape(value)+"/x", "", "")},
-		"header in any case":           {`[["header","x-kunde"]]`, "", parse("/", "", "", "X-KUNDE", value)},
-		"json field":                   {`[["post"],["json_doc"],["hash","a"],["hash","kunde"]]`, "", parse("/", "application/json", `{"a":{"kunde":`+string(quoted)+`}}`)},
-		"json object":                  {`[["post"],["json_doc"],["hash","a"]]`, "", parse("/", "application/json", `{"a":{"kunde":[1,`+string(quoted)+`]}}`)},
-		"all json fields":              {`[["post"],["json_doc"],["hash_all"]]`, "", parse("/", "application/json", `{"b":{"kunde":`+string(quoted)+`}}`)},
-		"compressed json":              {`[["post"],["json_doc"],["hash","kunde"]]`, "", parse("/", "application/json", gzipped(`{"kunde":`+string(quoted)+`}`), "Content-Encoding", "gzip")},
-		"form field":                   {`[["post"],["form_urlencoded","kunde"]]`, "", parse("/", form, "kunde="+url.QueryEscape(value))},
-		"multipart part":               {`[["post"],["multipart","kunde"]]`, "", parse("/", "multipart/form-data; boundary=b", multipart)},
-		"xml element":                  {`[["post"],["xml"],["hash","r"],["hash","kunde"]]`, "", parse("/", "text/xml", "<r><kunde>"+html.EscapeString(value)+"</kunde></r>")},
-		"graphql argument":             {`[["post"],["gql"],["hash","f"],["hash","kunde"]]`, "", parse("/", "application/graphql", "{f(kunde:"+string(quoted)+")}")},
-		"a cookie":                     {`[["header","COOKIE"],["cookie","kunde"]]`, "", parse("/", "", "", "Cookie", "a=b; kunde="+value)},
-		"token claim":                  {`[["header","X-T"],["jwt","jwt_payload"],["base64"],["json_doc"],["hash","kunde"]]`, "", parse("/", "", "", "X-T", token)},
-		"base64 selected by a rule":    {`[["get","q"],["base64"]]`, "", parse("/?q="+url.QueryEscape(b64(value)), "", "")},
-		"whole body":                   {`[["post"]]`, "", parse("/", form, "a="+url.QueryEscape(value))},
-		"whole target":                 {`[["uri"]]`, "", parse("/?a="+url.QueryEscape(value)+"&b", "", "")},
-		"name in the query":            {`[["any","Kunde"]]`, "", parse("/?KUNDE="+url.QueryEscape(value), "", "")},
-		"name in a header":             {`[["any","x-kunde"]]`, "", parse("/", "", "", "X-Kunde", value)},
-		"name in json":                 {`[["any","kunde"]]`, "", parse("/", "application/json", `[{"a":{"Kunde":`+string(quoted)+`}}]`)},
-		"name in a cookie":             {`[["any","kunde"]]`, "", parse("/", "", "", "Cookie", "kunde="+value)},
-		"name in an xml attribute":     {`[["any","kunde"]]`, "", parse("/", "text/xml", `<r kunde="`+html.EscapeString(value)+`"/>`)},
-		"name in a referer":            {`[["any","kunde"]]`, "", parse("/", "", "", "Referer", "https://x/?kunde="+url.QueryEscape(value))},
-		"a pattern":                    {"", `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", "")},
-		"pattern in json":              {"", `K\d+/x&y`, parse("/", "application/json", `{"a":["x `+strings.Trim(string(quoted), `"`)+` y"]}`)},
-		"pattern at a point":           {`[["get","q"]]`, `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", "")},
-		"pattern at a name":            {`[["any","q"]]`, `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", "")},
-		"pattern in a nested format":   {"", `K\d+/x&y`, parse("/?q="+url.QueryEscape(b64(`{"a":`+string(quoted)+`}`)), "", "")},
+		"duplicate": {
+			`[["get","kunde"]]`, "", parse("/?kunde=other&kunde="+url.QueryEscape(value), "", ""),
+		},
+		"path segment":       {`[["path","1"]]`, "", parse("/kunden/"+url.PathEscape(value)+"/x", "", "")},
+		"header in any case": {`[["header","x-kunde"]]`, "", parse("/", "", "", "X-KUNDE", value)},
+		"json field": {
+			`[["post"],["json_doc"],["hash","a"],["hash","kunde"]]`, "",
+			parse("/", "application/json", `{"a":{"kunde":`+string(quoted)+`}}`),
+		},
+		"json object": {
+			`[["post"],["json_doc"],["hash","a"]]`, "",
+			parse("/", "application/json", `{"a":{"kunde":[1,`+string(quoted)+`]}}`),
+		},
+		"all json fields": {
+			`[["post"],["json_doc"],["hash_all"]]`, "", parse("/", "application/json", `{"b":{"kunde":`+string(quoted)+`}}`),
+		},
+		"compressed json": {
+			`[["post"],["json_doc"],["hash","kunde"]]`, "",
+			parse("/", "application/json", gzipped(`{"kunde":`+string(quoted)+`}`), "Content-Encoding", "gzip"),
+		},
+		"form field": {
+			`[["post"],["form_urlencoded","kunde"]]`, "", parse("/", form, "kunde="+url.QueryEscape(value)),
+		},
+		"multipart part": {
+			`[["post"],["multipart","kunde"]]`, "", parse("/", "multipart/form-data; boundary=b", multipart),
+		},
+		"xml element": {
+			`[["post"],["xml"],["hash","r"],["hash","kunde"]]`, "",
+			parse("/", "text/xml", "<r><kunde>"+html.EscapeString(value)+"</kunde></r>"),
+		},
+		"graphql argument": {
+			`[["post"],["gql"],["hash","f"],["hash","kunde"]]`, "",
+			parse("/", "application/graphql", "{f(kunde:"+string(quoted)+")}"),
+		},
+		"a cookie": {
+			`[["header","COOKIE"],["cookie","kunde"]]`, "", parse("/", "", "", "Cookie", "a=b; kunde="+value),
+		},
+		"token claim": {
+			`[["header","X-T"],["jwt","jwt_payload"],["base64"],["json_doc"],["hash","kunde"]]`, "",
+			parse("/", "", "", "X-T", token),
+		},
+		"base64 selected by a rule": {`[["get","q"],["base64"]]`, "", parse("/?q="+url.QueryEscape(b64(value)), "", "")},
+		"whole body":                {`[["post"]]`, "", parse("/", form, "a="+url.QueryEscape(value))},
+		"whole target":              {`[["uri"]]`, "", parse("/?a="+url.QueryEscape(value)+"&b", "", "")},
+		"name in the query":         {`[["any","Kunde"]]`, "", parse("/?KUNDE="+url.QueryEscape(value), "", "")},
+		"name in a header":          {`[["any","x-kunde"]]`, "", parse("/", "", "", "X-Kunde", value)},
+		"name in json": {
+			`[["any","kunde"]]`, "", parse("/", "application/json", `[{"a":{"Kunde":`+string(quoted)+`}}]`),
+		},
+		"name in a cookie": {`[["any","kunde"]]`, "", parse("/", "", "", "Cookie", "kunde="+value)},
+		"name in an xml attribute": {
+			`[["any","kunde"]]`, "", parse("/", "text/xml", `<r kunde="`+html.EscapeString(value)+`"/>`),
+		},
+		"name in a referer": {
+			`[["any","kunde"]]`, "", parse("/", "", "", "Referer", "https://x/?kunde="+url.QueryEscape(value)),
+		},
+		"a pattern": {"", `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", "")},
+		"pattern in json": {
+			"", `K\d+/x&y`, parse("/", "application/json", `{"a":["x `+strings.Trim(string(quoted), `"`)+` y"]}`),
+		},
+		"pattern at a point": {
+			`[["get","q"]]`, `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", ""),
+		},
+		"pattern at a name": {
+			`[["any","q"]]`, `K\d+/x&y`, parse("/?q="+url.QueryEscape("my number is "+value+"!"), "", ""),
+		},
+		"pattern in a nested format": {
+			"", `K\d+/x&y`, parse("/?q="+url.QueryEscape(b64(`{"a":`+string(quoted)+`}`)), "", ""),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := sensitive(t, test.point, test.pattern).Apply(test.r)
@@ -94,9 +136,12 @@ func TestTenantRule_MasksEveryOccurrence(t *testing.T) {
 				t.Error("no masked point was reported")
 			}
 			for _, text := range []string{
-				value, strings.ToUpper(value), url.QueryEscape(value), url.QueryEscape(url.QueryEscape(value)), strings.Trim(string(quoted), `"`), html.EscapeString(value),
-				`\u004b4711\/x\x26y`, "%u004b4711/x%26y", b64(value), b64("a" + value), b64("ab" + value + "z"), b64("x" + string(quoted)), b64(gzipped("see " + value)),
-				url.QueryEscape(b64(url.QueryEscape("k=" + value))), "eyJhIjoiYiJ9." + base64.RawURLEncoding.EncodeToString([]byte(`{"n":`+string(quoted)+`}`)) + ".x",
+				value, strings.ToUpper(value), url.QueryEscape(value), url.QueryEscape(url.QueryEscape(value)),
+				strings.Trim(string(quoted), `"`), html.EscapeString(value),
+				`\u004b4711\/x\x26y`, "%u004b4711/x%26y", b64(value), b64("a" + value), b64("ab" + value + "z"),
+				b64("x" + string(quoted)), b64(gzipped("see " + value)),
+				url.QueryEscape(b64(url.QueryEscape("k=" + value))),
+				"eyJhIjoiYiJ9." + base64.RawURLEncoding.EncodeToString([]byte(`{"n":`+string(quoted)+`}`)) + ".x",
 				b64("--b\r\nContent-Disposition: form-data; name=\"f\"\r\n\r\n" + value + "\r\n--b--"),
 			} {
 				for _, out := range outputs(m, test.r, "before "+text+" after", "/a/"+text+"/b") {
@@ -138,7 +183,8 @@ func TestTenantRule_ShortValue(t *testing.T) {
 
 func TestTenantRule_Conditions(t *testing.T) {
 	rules := []fleet.BundleRule{{ID: "r1", Spec: fleet.RuleSpec{
-		Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"get", "q"}}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "uri", Value: "/a"}},
+		Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"get", "q"}},
+		Conditions: []fleet.RuleCondition{{Type: "equal", Point: "uri", Value: "/a"}},
 	}}, {ID: "other", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "("}}}
 	conditions := func(c []fleet.RuleCondition) (func(*request.Request) bool, error) {
 		return func(r *request.Request) bool { return r.Path() == c[0].Value }, nil
@@ -173,7 +219,8 @@ func TestCompile_Errors(t *testing.T) {
 	} {
 		spec.Kind = fleet.RuleSensitiveData
 		_, err := mask.Compile([]fleet.BundleRule{{ID: "r7", Spec: spec}}, nil)
-		if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), `"r7"`) {
+		if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(err.Error(), `"r7"`) {
 			t.Errorf("%v, want an error about %q", err, want)
 		}
 	}
@@ -198,7 +245,8 @@ func TestSet_TestReportsReasons(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	var none *mask.Set
-	if got := none.Test(parse("/a", "", "")); len(got) == 0 || slices.ContainsFunc(got, func(s mask.Sample) bool { return s.After != "*" || s.By != mask.ByMissing }) {
+	if got := none.Test(parse("/a", "", "")); len(got) == 0 ||
+		slices.ContainsFunc(got, func(s mask.Sample) bool { return s.After != "*" || s.By != mask.ByMissing }) {
 		t.Errorf("without masks: got %+v, want every value hidden", got)
 	}
 }
@@ -207,11 +255,22 @@ func TestSet_Coverage(t *testing.T) {
 	s := sensitive(t, `[["post"],["json_doc"],["hash","taxCode"]]`, "")
 	field := func(name string) fleet.Point { return fleet.Point{{"post"}, {"json_doc"}, {"hash", name}} }
 	got := s.Coverage([]mask.Endpoint{
-		{Host: "shop.example.com", Method: "POST", Path: "/login", Parameters: []fleet.Point{field("user"), field("password"), field("taxCode"), field("birthDate"), field("encoded")}},
-		{Host: "shop.example.com", Method: "GET", Path: "/x", Parameters: []fleet.Point{{{"query", "taxCode"}}, {{"get", "page"}}, {{"header", "x-license"}}}},
+		{
+			Host: "shop.example.com", Method: "POST",
+			Path: "/login", Parameters: []fleet.Point{
+				field("user"), field("password"), field("taxCode"), field("birthDate"), field("encoded"),
+			},
+		},
+		{
+			Host: "shop.example.com", Method: "GET", Path: "/x",
+			Parameters: []fleet.Point{{{"query", "taxCode"}}, {{"get", "page"}}, {{"header", "x-license"}}},
+		},
 	})
 	want := []mask.Gap{
-		{Host: "shop.example.com", Method: "POST", Path: "/login", Point: "post.json_doc.hash.birthDate", Name: "birthDate", Word: "birth"},
+		{
+			Host: "shop.example.com", Method: "POST", Path: "/login", Point: "post.json_doc.hash.birthDate",
+			Name: "birthDate", Word: "birth",
+		},
 		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "get.taxCode", Name: "taxCode", Word: "tax"},
 		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "header.X-LICENSE", Name: "X-LICENSE", Word: "license"},
 	}
@@ -227,8 +286,10 @@ func TestSet_Coverage(t *testing.T) {
 func TestMasker_StringKeepsOrdinaryText(t *testing.T) {
 	m := mask.Default().Apply(parse("/?password=hunter2secret", "", ""))
 	for _, text := range []string{
-		"SELECT name FROM users WHERE id=1 UNION SELECT NULL,version()-- ", "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36", "/blogs/2026/11/an-article-about-shirts.html",
-		"550e8400-e29b-41d4-a716-446655440000", strings.Repeat("lorem ipsum dolor sit amet ", 100), "100% sure &amp; more \\n", fmt.Sprint(1.0 / 3),
+		"SELECT name FROM users WHERE id=1 UNION SELECT NULL,version()-- ",
+		"Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36", "/blogs/2026/11/an-article-about-shirts.html",
+		"550e8400-e29b-41d4-a716-446655440000", strings.Repeat("lorem ipsum dolor sit amet ", 100),
+		"100% sure &amp; more \\n", fmt.Sprint(1.0 / 3),
 	} {
 		if got := m.String(text); got != text {
 			t.Errorf("String(%q) = %q, want it unchanged", text, got)

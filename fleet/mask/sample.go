@@ -113,8 +113,10 @@ type Gap struct {
 
 // credentialWords are parts of names that the default pack does not hide, because they often mean something harmless.
 var credentialWords = []string{
-	"account", "answer", "auth", "bearer", "birth", "cert", "code", "credit", "cvc", "cvv", "dob", "expiry", "hash", "iban", "insurance", "key", "licence",
-	"license", "login", "mfa", "mobile", "mnemonic", "nonce", "otp", "pan", "pass", "passport", "phone", "pin", "private", "recovery", "refresh", "routing", "salt",
+	"account", "answer", "auth", "bearer", "birth", "cert", "code", "credit", "cvc", "cvv", "dob", "expiry", "hash",
+	"iban", "insurance", "key", "licence",
+	"license", "login", "mfa", "mobile", "mnemonic", "nonce", "otp", "pan", "pass", "passport", "phone", "pin",
+	"private", "recovery", "refresh", "routing", "salt",
 	"seed", "sess", "session", "sid", "sig", "signature", "ssn", "swift", "tax", "totp", "verification",
 }
 
@@ -125,14 +127,18 @@ func (s *Set) Coverage(endpoints []Endpoint) []Gap {
 	}
 	var gaps []Gap
 	for _, e := range endpoints {
-		active := s.active(request.Parse(request.Input{Method: e.Method, Scheme: "https", Host: string(e.Host), URI: e.Path}, request.Limits{}))
+		active := s.active(request.Parse(request.Input{
+			Method: e.Method, Scheme: "https", Host: string(e.Host), URI: e.Path,
+		}, request.Limits{}))
 		for _, p := range e.Parameters {
 			p = request.Canonical(p)
 			name, word := findCredential(p)
 			if word == "" || covers(active, p) {
 				continue
 			}
-			gaps = append(gaps, Gap{Host: e.Host, Method: e.Method, Path: e.Path, Point: request.PointString(p), Name: name, Word: word})
+			gaps = append(gaps, Gap{
+				Host: e.Host, Method: e.Method, Path: e.Path, Point: request.PointString(p), Name: name, Word: word,
+			})
 		}
 	}
 	return gaps

@@ -154,7 +154,8 @@ func base64Runs(s string) []string {
 }
 
 func isBase64Byte(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '+' || c == '/' || c == '-' || c == '_'
+	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '+' || c == '/' ||
+		c == '-' || c == '_'
 }
 
 var urlAlphabet = strings.NewReplacer("-", "+", "_", "/")
@@ -232,7 +233,9 @@ func replaceRanges(v string, spans []span) string {
 // encodings returns the common encodings of s. The results are compared ignoring case, but s must have its original
 // case for base64.
 func encodings(s string) []string {
-	out := []string{s, url.QueryEscape(s), url.PathEscape(s), strings.ReplaceAll(url.QueryEscape(s), "+", "%20"), html.EscapeString(s)}
+	out := []string{
+		s, url.QueryEscape(s), url.PathEscape(s), strings.ReplaceAll(url.QueryEscape(s), "+", "%20"), html.EscapeString(s),
+	}
 	for _, escapeHTML := range []bool{true, false} {
 		var b strings.Builder
 		enc := json.NewEncoder(&b)

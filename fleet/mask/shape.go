@@ -19,21 +19,34 @@ type shape struct {
 // credentialShapes can contain field separators, so they are masked before a text is split into fields.
 var credentialShapes = []shape{
 	// RFC 7468, and OpenPGP armor. A key without an end line extends to the end of the text.
-	{hints: []string{"private"}, re: regexp.MustCompile(`(?s)-{3,}[ +]?BEGIN[A-Z\d +]*PRIVATE[ +]KEY.*?(?:END[A-Z\d +]*-{3,}|$)`)},
+	{
+		hints: []string{"private"},
+		re:    regexp.MustCompile(`(?s)-{3,}[ +]?BEGIN[A-Z\d +]*PRIVATE[ +]KEY.*?(?:END[A-Z\d +]*-{3,}|$)`),
+	},
 	// JWS and JWE compact serialization (RFC 7515 and RFC 7516, section 7.1). A JSON object starts with eyJ, eyA or ewo.
 	{hints: []string{"eyj", "eya", "ewo"}, re: regexp.MustCompile(`e(?:yJ|yA|wo)[\w-]{5,}={0,2}(?:\.[\w-]*={0,2}){2,4}`)},
 	// The userinfo of a URL (RFC 3986, section 3.2.1), and its relatives in database drivers and curl.
-	{hints: []string{"@"}, re: regexp.MustCompile(`://([^\s/:@"'<>]*:[^\s"<>]*)@`), valid: func(s string) bool { return !portAndPath.MatchString(s) }},
+	{
+		hints: []string{"@"}, re: regexp.MustCompile(`://([^\s/:@"'<>]*:[^\s"<>]*)@`),
+		valid: func(s string) bool { return !portAndPath.MatchString(s) },
+	},
 	{hints: []string{"@tcp(", "@unix("}, re: regexp.MustCompile(`(\w+:\S+)@(?:tcp|unix)\(`)},
-	{hints: []string{" -u", " --user"}, re: regexp.MustCompile(` (?:-u|--user)[ =]?("[^"]*:[^"]*"|'[^']*:[^']*'|[^\s:]+:\S+)`)},
+	{
+		hints: []string{" -u", " --user"},
+		re:    regexp.MustCompile(` (?:-u|--user)[ =]?("[^"]*:[^"]*"|'[^']*:[^']*'|[^\s:]+:\S+)`),
+	},
 	{hints: []string{"bearer"}, re: regexp.MustCompile(`(?i)bearer\s+([^\s"'<>&,;]+)`)},
 	{
-		hints: []string{"basic", "negotiate", "ntlm"}, re: regexp.MustCompile(`(?i)\b(?:basic|negotiate|ntlm) +([a-z\d+/]{8,}={0,2})`),
+		hints: []string{"basic", "negotiate", "ntlm"},
+		re:    regexp.MustCompile(`(?i)\b(?:basic|negotiate|ntlm) +([a-z\d+/]{8,}={0,2})`),
 		valid: func(s string) bool { return s[1:] != fold(s[1:]) },
 	},
 	{hints: []string{"identified"}, re: regexp.MustCompile(`(?i)identified\s+by\s+('[^']*'?|"[^"]*"?|\S+)`)},
 	// Password hashes in modular crypt format.
-	{hints: []string{"$2", "$5$", "$6$", "$y$", "$argon2", "$scrypt", "$pbkdf2"}, re: regexp.MustCompile(`\$(?:2[abxy]?|[56y]|argon2\w*|scrypt|pbkdf2[\w-]*)\$[\w./+=,$]{16,}`)},
+	{
+		hints: []string{"$2", "$5$", "$6$", "$y$", "$argon2", "$scrypt", "$pbkdf2"},
+		re:    regexp.MustCompile(`\$(?:2[abxy]?|[56y]|argon2\w*|scrypt|pbkdf2[\w-]*)\$[\w./+=,$]{16,}`),
+	},
 }
 
 var portAndPath = regexp.MustCompile(`^[^:]*:\d+/`)
@@ -45,7 +58,10 @@ var valueShapes = []shape{
 	{re: regexp.MustCompile(`\b[A-Z]{2}\d\d(?: ?[A-Z\d]{4}){2,7}(?: ?[A-Z\d]{1,3})?`), valid: hasIBAN},
 	{hints: []string{"-"}, re: regexp.MustCompile(`\b\d{3}-\d\d-\d{4}\b`)}, // US Social Security number
 	// API keys with a vendor prefix.
-	{re: regexp.MustCompile(`\b(?:[sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abeprs]-|sk-(?:proj|ant)-|hvs\.|shpat_|AIza|A[KS]IA|ya29\.)[\w.\-]{8,}`)},
+	{
+		re: regexp.MustCompile(
+			`\b(?:[sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abeprs]-|sk-(?:proj|ant)-|hvs\.|shpat_|AIza|A[KS]IA|ya29\.)[\w.\-]{8,}`),
+	},
 }
 
 func findShapes(shapes []shape, text string) []span {

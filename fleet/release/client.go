@@ -68,7 +68,9 @@ func (c *Client) Refresh(ctx context.Context) (err error) {
 		return err
 	}
 	next := t
-	for _, step := range []func(context.Context, *trustedmetadata.TrustedMetadata, *trustedState) error{c.updateTimestamp, c.updateSnapshot, c.updateTargets} {
+	for _, step := range []func(context.Context, *trustedmetadata.TrustedMetadata, *trustedState) error{
+		c.updateTimestamp, c.updateSnapshot, c.updateTargets,
+	} {
 		if err := step(ctx, set, &next); err != nil {
 			return err
 		}
@@ -124,13 +126,16 @@ func (c *Client) updateTimestamp(ctx context.Context, set *trustedmetadata.Trust
 		return rejectionError(TimestampName, err)
 	}
 	t.Timestamp = b
-	return c.checkNotFuture(TimestampName, max(set.Timestamp.Signed.Version, set.Timestamp.Signed.Meta["snapshot.json"].Version))
+	return c.checkNotFuture(TimestampName,
+		max(set.Timestamp.Signed.Version, set.Timestamp.Signed.Meta["snapshot.json"].Version))
 }
 
 // checkNotFuture rejects a version that is too far in the future, which would be a fast-forward attack.
 func (c *Client) checkNotFuture(name string, version int64) error {
 	if at := time.Unix(version, 0); at.After(c.Now().Add(maxVersionSkew)) {
-		return fleet.NewError(fleet.ErrDenied, name, "%s is rejected: its version %d is from the future; this is a fast-forward attack, or the node's clock is behind", name, version)
+		return fleet.NewError(fleet.ErrDenied, name,
+			"%s is rejected: its version %d is from the future; this is a fast-forward attack, or the node's clock is behind",
+			name, version)
 	}
 	return nil
 }
@@ -166,7 +171,9 @@ func (c *Client) updateTargets(ctx context.Context, set *trustedmetadata.Trusted
 			return err
 		}
 		if now := set.Snapshot.Signed.Meta["targets.json"].Version; now < previous.Signed.Version {
-			return rejectionError(name, &metadata.ErrBadVersionNumber{Msg: fmt.Sprintf("version %d is already trusted", previous.Signed.Version)})
+			return rejectionError(name, &metadata.ErrBadVersionNumber{
+				Msg: fmt.Sprintf("version %d is already trusted", previous.Signed.Version),
+			})
 		}
 	}
 	b, err := c.fetch(ctx, name)

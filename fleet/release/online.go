@@ -74,7 +74,9 @@ func metaFile(version int64, b []byte) *metadata.MetaFiles {
 	return &metadata.MetaFiles{Version: version, Length: int64(len(b)), Hashes: metadata.Hashes{"sha256": sum[:]}}
 }
 
-func signOnline[T metadata.Roles](m *metadata.Metadata[T], role *metadata.Role, keys []ed25519.PrivateKey) (b []byte, err error) {
+func signOnline[T metadata.Roles](
+	m *metadata.Metadata[T], role *metadata.Role, keys []ed25519.PrivateKey,
+) (b []byte, err error) {
 	for _, k := range keys {
 		pub, _ := k.Public().(ed25519.PublicKey)
 		id, err := tufKeyID(pub)
@@ -89,8 +91,9 @@ func signOnline[T metadata.Roles](m *metadata.Metadata[T], role *metadata.Role, 
 		}
 	}
 	if b == nil {
-		return nil, fleet.NewError(fleet.ErrDenied, "online", "the root metadata lists no online key of this control plane: pass the output of 'fleetctl release "+
-			"key online' to 'fleetctl release key rotate --online'")
+		return nil, fleet.NewError(fleet.ErrDenied, "online",
+			"the root metadata lists no online key of this control plane: pass the output of 'fleetctl release "+
+				"key online' to 'fleetctl release key rotate --online'")
 	}
 	return b, nil
 }

@@ -27,13 +27,15 @@ func (r Repository) AddPlan(p fleet.PatchPlan, expires time.Time) (Repository, e
 		return r, fmt.Errorf("add patch plan: %w", err)
 	}
 	if len(b) > MaxTargetBytes {
-		return r, fleet.NewError(fleet.ErrTooLarge, "plan", "plan %s has %d bytes; the limit is %d", p.Name, len(b), MaxTargetBytes)
+		return r, fleet.NewError(fleet.ErrTooLarge, "plan", "plan %s has %d bytes; the limit is %d", p.Name,
+			len(b), MaxTargetBytes)
 	}
 	if existing, listed := r.Plans[p.Name]; listed {
 		if bytes.Equal(existing, b) {
 			return r, nil
 		}
-		return r, fleet.NewError(fleet.ErrConflict, "name", "plan %s is already listed with different content: choose a new name", p.Name)
+		return r, fleet.NewError(fleet.ErrConflict, "name",
+			"plan %s is already listed with different content: choose a new name", p.Name)
 	}
 	plans := map[string][]byte{p.Name: b}
 	maps.Copy(plans, r.Plans)

@@ -9,7 +9,10 @@ import (
 )
 
 func patchPlan(name, version string) fleet.PatchPlan {
-	return fleet.PatchPlan{Name: name, Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: version}}, Reboot: true}
+	return fleet.PatchPlan{
+		Name: name, Description: "CVE-2027-1234", OS: "debian 12",
+		Packages: []fleet.PackageVersion{{Name: "openssl", Version: version}}, Reboot: true,
+	}
 }
 
 func TestClient_Plan(t *testing.T) {
@@ -23,7 +26,8 @@ func TestClient_Plan(t *testing.T) {
 	w.serve(w.repo, onlineKey)
 	w.refresh()
 	p, d, err := w.client.Plan(t.Context(), "july")
-	if err != nil || p.Packages[0].Version != "3.0.17" || !p.Reboot || d != (release.Published{Repository: w.repo}).ListedDigest("july") {
+	if err != nil || p.Packages[0].Version != "3.0.17" || !p.Reboot ||
+		d != (release.Published{Repository: w.repo}).ListedDigest("july") {
 		t.Errorf("Plan: got %+v, %s, %v, want the signed plan", p, d, err)
 	}
 	if _, _, err := w.client.Release(t.Context(), "1.0.0"); err != nil {
@@ -34,7 +38,9 @@ func TestClient_Plan(t *testing.T) {
 	}
 
 	// A compromised control plane serves different content under the same name.
-	w.files[release.PlanName("july")] = must[release.Repository](t)(release.Repository{Targets: w.repo.Targets}.AddPlan(patchPlan("july", "3.0.1"), year)).Plans["july"]
+	w.files[release.PlanName("july")] = must[release.Repository](t)(release.Repository{Targets: w.repo.Targets}.AddPlan(patchPlan("july",
+		"3.0.1"),
+		year)).Plans["july"]
 	_, _, err = w.client.Plan(t.Context(), "july")
 	assertDenied(t, err, "hash does not match")
 

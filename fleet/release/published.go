@@ -58,9 +58,13 @@ func (p Published) Next(r Repository, keys []ed25519.PrivateKey, now time.Time, 
 	if p.Online, err = r.SignOnline(p.Online, keys, now); err != nil {
 		return p, err
 	}
-	p.Available = slices.DeleteFunc(slices.Clone(p.Available), func(v string) bool { return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v]) })
+	p.Available = slices.DeleteFunc(slices.Clone(p.Available), func(v string) bool {
+		return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v])
+	})
 	p.EndOfLife, p.Promotions = maps.Clone(p.EndOfLife), maps.Clone(p.Promotions)
-	maps.DeleteFunc(p.Promotions, func(v string, _ fleet.Promotion) bool { return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v]) })
+	maps.DeleteFunc(p.Promotions, func(v string, _ fleet.Promotion) bool {
+		return !bytes.Equal(previous.Descriptors[v], r.Descriptors[v])
+	})
 	maps.DeleteFunc(p.EndOfLife, func(v string, _ time.Time) bool { return r.Descriptors[v] == nil })
 	return p, nil
 }
@@ -72,7 +76,9 @@ func (p Published) checkSuccessor(r Repository, l Listing) error {
 		return nil
 	}
 	conflict := func(reason string) error {
-		return fleet.NewError(fleet.ErrConflict, "repository", "%s: fetch the published repository with 'fleetctl release pull FILE', repeat the change, and have it signed", reason)
+		return fleet.NewError(fleet.ErrConflict, "repository",
+			"%s: fetch the published repository with 'fleetctl release pull FILE', repeat the change, and have it signed",
+			reason)
 	}
 	if len(r.Roots) < len(published.Roots) {
 		return conflict("the file has older keys than the published repository")
@@ -100,7 +106,8 @@ func sameSigned(a, b []byte) bool {
 	var x, y struct {
 		Signed json.RawMessage `json:"signed"`
 	}
-	return json.Unmarshal(a, &x) == nil && json.Unmarshal(b, &y) == nil && len(x.Signed) > 0 && bytes.Equal(x.Signed, y.Signed)
+	return json.Unmarshal(a, &x) == nil && json.Unmarshal(b, &y) == nil && len(x.Signed) > 0 &&
+		bytes.Equal(x.Signed, y.Signed)
 }
 
 // Summary describes the published releases without the large signed files.
@@ -126,12 +133,18 @@ type Summary struct {
 
 // Summary returns the summary of p.
 func (p Published) Summary() Summary {
-	versions := slices.SortedFunc(maps.Keys(p.Repository.Descriptors), func(a, b string) int { return fleet.CompareVersions(b, a) })
+	versions := slices.SortedFunc(maps.Keys(p.Repository.Descriptors), func(a, b string) int {
+		return fleet.CompareVersions(b, a)
+	})
 	var rules []string
 	for _, r := range p.Rules {
 		rules = append(rules, r.Version)
 	}
-	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Rules: rules, Available: p.Available, EndOfLife: p.EndOfLife, Promotions: p.Promotions, Meta: p.Meta}
+	return Summary{
+		Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version,
+		Releases: versions, Rules: rules, Available: p.Available, EndOfLife: p.EndOfLife, Promotions: p.Promotions,
+		Meta: p.Meta,
+	}
 }
 
 // Release returns a listed release and the digest of its descriptor.

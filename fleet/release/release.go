@@ -52,7 +52,8 @@ func DescriptorName(release string) string { return "node/" + release + ".json" 
 func ParsePublicKey(text string) (ed25519.PublicKey, error) {
 	b, err := base64.StdEncoding.DecodeString(text)
 	if err != nil || len(b) != ed25519.PublicKeySize {
-		return nil, fleet.Invalid("key", "%.64q is not a public key: use the output of 'fleetctl release key new' or 'fleetctl release key online'", text)
+		return nil, fleet.Invalid("key",
+			"%.64q is not a public key: use the output of 'fleetctl release key new' or 'fleetctl release key online'", text)
 	}
 	return b, nil
 }
@@ -76,7 +77,9 @@ func ParsePrivateKey(b []byte) (ed25519.PrivateKey, error) {
 }
 
 // parseMetadata parses a metadata file without verifying its signatures.
-func parseMetadata[T metadata.Roles](empty *metadata.Metadata[T], name string, b []byte) (m *metadata.Metadata[T], err error) {
+func parseMetadata[T metadata.Roles](
+	empty *metadata.Metadata[T], name string, b []byte,
+) (m *metadata.Metadata[T], err error) {
 	defer recoverAsError(name, &err)
 	if len(b) > MaxMetadata {
 		return nil, fleet.NewError(fleet.ErrTooLarge, name, "%s has %d bytes; the limit is %d", name, len(b), MaxMetadata)

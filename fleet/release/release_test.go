@@ -208,7 +208,9 @@ func TestClient_CompromisedControlPlane(t *testing.T) {
 		}, "3.targets.json is rejected: its hash does not match"},
 		"mix and match with a forged snapshot": {func(t *testing.T, w *fixture) {
 			// The snapshot refers to a newer targets version, but the old file is served.
-			w.files = forged(t, w, func(_ *metadata.TimestampType, s *metadata.SnapshotType) { s.Meta["targets.json"].Version = 7 })
+			w.files = forged(t, w, func(_ *metadata.TimestampType, s *metadata.SnapshotType) {
+				s.Meta["targets.json"].Version = 7
+			})
 			w.files[release.TargetsName(7)] = w.repo.Targets
 		}, "7.targets.json is rejected: its version is inconsistent"},
 		"fast-forward": {func(_ *testing.T, w *fixture) {
@@ -216,7 +218,9 @@ func TestClient_CompromisedControlPlane(t *testing.T) {
 			w.serve(w.repo, onlineKey)
 		}, "from the future"},
 		"timestamp without a snapshot": {func(t *testing.T, w *fixture) {
-			w.files = forged(t, w, func(ts *metadata.TimestampType, _ *metadata.SnapshotType) { delete(ts.Meta, "snapshot.json") })
+			w.files = forged(t, w, func(ts *metadata.TimestampType, _ *metadata.SnapshotType) {
+				delete(ts.Meta, "snapshot.json")
+			})
 		}, "incomplete"},
 		"unsigned release": {func(t *testing.T, w *fixture) {
 			w.serve(must[release.Repository](t)(w.repo.Add(nodeRelease("6.6.6"), year)), onlineKey)
@@ -232,7 +236,8 @@ func TestClient_CompromisedControlPlane(t *testing.T) {
 		"rotation to attacker keys": {func(t *testing.T, w *fixture) {
 			attacker := roles()
 			attacker.Root, attacker.Targets, attacker.Threshold = publicKeys(unknownKey), publicKeys(unknownKey), 1
-			w.serve(must[release.Repository](t)(must[release.Repository](t)(w.repo.Rotate(attacker, year)).Sign(tufKey(unknownKey))), onlineKey)
+			w.serve(must[release.Repository](t)(must[release.Repository](t)(w.repo.Rotate(attacker,
+				year)).Sign(tufKey(unknownKey))), onlineKey)
 		}, "2.root.json is rejected: it has too few"},
 		"root below the threshold": {func(t *testing.T, w *fixture) {
 			w.serve(signed(t, must[release.Repository](t)(w.repo.Rotate(roles(), year)), 1), onlineKey)
@@ -335,13 +340,15 @@ func TestRepository_Rotate(t *testing.T) {
 	if err != nil || l.Root != 2 || len(l.Releases) != 1 {
 		t.Fatalf("got %+v, %v, want root 2 with one release", l, err)
 	}
-	if _, err := w.repo.SignOnline(w.online, []ed25519.PrivateKey{tufKey(onlineKey)}, w.now); !errors.Is(err, fleet.ErrDenied) {
+	if _, err := w.repo.SignOnline(w.online, []ed25519.PrivateKey{tufKey(onlineKey)}, w.now); !errors.Is(err,
+		fleet.ErrDenied) {
 		t.Errorf("old online key: got %v, want ErrDenied", err)
 	}
 	w.now = w.now.Add(time.Minute)
 	w.serve(w.repo, 8)
 	w.refresh()
-	if _, err := signed(t, must[release.Repository](t)(w.repo.Add(nodeRelease("1.1.0"), year)), 2, 3).Check(w.now); !errors.Is(err, fleet.ErrDenied) {
+	if _, err := signed(t, must[release.Repository](t)(w.repo.Add(nodeRelease("1.1.0"), year)), 2,
+		3).Check(w.now); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("release signed by revoked keys: got %v, want ErrDenied", err)
 	}
 	if _, err := w.repo.Sign(tufKey(unknownKey)); !errors.Is(err, fleet.ErrDenied) {
@@ -360,7 +367,8 @@ func TestRepository_Rotate(t *testing.T) {
 func TestRepository_Check(t *testing.T) {
 	good := signedRepository(t, "1.0.0", "1.10.0", "1.9.0")
 	l, err := good.Check(noon)
-	if err != nil || l.Releases[0].Version != "1.10.0" || l.Releases[2].Version != "1.0.0" || l.Roles.Threshold != 2 || len(l.Roles.Root) != 3 || !l.Expires.Equal(year) {
+	if err != nil || l.Releases[0].Version != "1.10.0" || l.Releases[2].Version != "1.0.0" || l.Roles.Threshold != 2 ||
+		len(l.Roles.Root) != 3 || !l.Expires.Equal(year) {
 		t.Fatalf("unexpected listing: %+v, %v", l, err)
 	}
 	for name, test := range map[string]struct {
@@ -368,13 +376,22 @@ func TestRepository_Check(t *testing.T) {
 		at      time.Time
 		wantErr string
 	}{
-		"unsigned": {func() release.Repository { return must[release.Repository](t)(good.Add(nodeRelease("2.0.0"), year)) }, noon, "too few authorized signatures"},
-		"expired":  {func() release.Repository { return good }, year.Add(time.Second), "expired"},
+		"unsigned": {
+			func() release.Repository { return must[release.Repository](t)(good.Add(nodeRelease("2.0.0"), year)) },
+			noon, "too few authorized signatures",
+		},
+		"expired": {func() release.Repository { return good }, year.Add(time.Second), "expired"},
 		"no roots": {func() release.Repository {
 			return release.Repository{Targets: good.Targets, Descriptors: good.Descriptors}
 		}, noon, "0 versions"},
-		"missing descriptors": {func() release.Repository { return release.Repository{Roots: good.Roots, Targets: good.Targets} }, noon, "3 releases and patch plans are signed, and 0"},
-		"wrong root version":  {func() release.Repository { r := good; r.Roots = append(r.Roots[:1:1], r.Roots[0]); return r }, noon, "has the version 1"},
+		"missing descriptors": {
+			func() release.Repository { return release.Repository{Roots: good.Roots, Targets: good.Targets} }, noon,
+			"3 releases and patch plans are signed, and 0",
+		},
+		"wrong root version": {
+			func() release.Repository { r := good; r.Roots = append(r.Roots[:1:1], r.Roots[0]); return r }, noon,
+			"has the version 1",
+		},
 		"tampered descriptor": {func() release.Repository {
 			r := good
 			r.Descriptors = maps.Clone(r.Descriptors)
@@ -454,7 +471,8 @@ func FuzzRefresh(f *testing.F) {
 			if w.client.Refresh(t.Context()) != nil {
 				continue
 			}
-			if _, d, err := w.client.Release(t.Context(), "1.0.0"); err == nil && d != fleet.DigestOf(w.repo.Descriptors["1.0.0"]) {
+			if _, d, err := w.client.Release(t.Context(), "1.0.0"); err == nil &&
+				d != fleet.DigestOf(w.repo.Descriptors["1.0.0"]) {
 				t.Errorf("with a modified %s, the client accepted release %s", name, d)
 			}
 		}

@@ -70,9 +70,13 @@ func (r Repository) Rotate(roles Roles, expires time.Time) (Repository, error) {
 		}
 	}
 	if root.Signed.Version > MaxRoots {
-		return r, fleet.NewError(fleet.ErrTooLarge, "root", "the root metadata has reached the limit of %d versions", MaxRoots)
+		return r, fleet.NewError(fleet.ErrTooLarge, "root", "the root metadata has reached the limit of %d versions",
+			MaxRoots)
 	}
-	for name, keys := range map[string][]ed25519.PublicKey{metadata.ROOT: roles.Root, metadata.TARGETS: roles.Targets, metadata.SNAPSHOT: roles.Online, metadata.TIMESTAMP: roles.Online} {
+	for name, keys := range map[string][]ed25519.PublicKey{
+		metadata.ROOT: roles.Root, metadata.TARGETS: roles.Targets, metadata.SNAPSHOT: roles.Online,
+		metadata.TIMESTAMP: roles.Online,
+	} {
 		if err := assignRole(root, name, keys, roles.Threshold); err != nil {
 			return r, err
 		}
@@ -101,7 +105,8 @@ func assignRole(root *metadata.Metadata[metadata.RootType], name string, keys []
 	}
 	role := root.Signed.Roles[name]
 	if threshold < 1 || len(role.KeyIDs) < threshold {
-		return fleet.Invalid("threshold", "invalid threshold %d for role %s, which has %d keys", threshold, name, len(role.KeyIDs))
+		return fleet.Invalid("threshold", "invalid threshold %d for role %s, which has %d keys", threshold, name,
+			len(role.KeyIDs))
 	}
 	role.Threshold = threshold
 	return nil
@@ -117,13 +122,15 @@ func (r Repository) Add(n fleet.NodeRelease, expires time.Time) (Repository, err
 		return r, fmt.Errorf("add release: %w", err)
 	}
 	if len(b) > MaxTargetBytes {
-		return r, fleet.NewError(fleet.ErrTooLarge, "release", "the descriptor of release %s has %d bytes; the limit is %d", n.Version, len(b), MaxTargetBytes)
+		return r, fleet.NewError(fleet.ErrTooLarge, "release",
+			"the descriptor of release %s has %d bytes; the limit is %d", n.Version, len(b), MaxTargetBytes)
 	}
 	if previous, listed := r.Descriptors[n.Version]; listed {
 		if bytes.Equal(previous, b) {
 			return r, nil
 		}
-		return r, fleet.NewError(fleet.ErrConflict, "version", "release %s is already listed with different content: choose a new version", n.Version)
+		return r, fleet.NewError(fleet.ErrConflict, "version",
+			"release %s is already listed with different content: choose a new version", n.Version)
 	}
 	descriptors := map[string][]byte{n.Version: b}
 	maps.Copy(descriptors, r.Descriptors)
@@ -207,7 +214,8 @@ func (r Repository) Sign(key ed25519.PrivateKey) (Repository, error) {
 	}
 	if !slices.Contains(root.Signed.Roles[metadata.TARGETS].KeyIDs, id) {
 		if !signsRoot {
-			return r, fleet.NewError(fleet.ErrDenied, "key", "this key is not authorized to sign the root or releases: authorize it with 'fleetctl release key rotate'")
+			return r, fleet.NewError(fleet.ErrDenied, "key",
+				"this key is not authorized to sign the root or releases: authorize it with 'fleetctl release key rotate'")
 		}
 		return r, nil
 	}
@@ -292,7 +300,8 @@ func (r Repository) Check(now time.Time) (l Listing, err error) {
 // verifyRoots verifies each root against its predecessor.
 func (r Repository) verifyRoots(now time.Time) (*trustedmetadata.TrustedMetadata, error) {
 	if len(r.Roots) == 0 || len(r.Roots) > MaxRoots {
-		return nil, fleet.Invalid("roots", "the repository has %d versions of the root metadata; it must have 1 to %d", len(r.Roots), MaxRoots)
+		return nil, fleet.Invalid("roots", "the repository has %d versions of the root metadata; it must have 1 to %d",
+			len(r.Roots), MaxRoots)
 	}
 	var set *trustedmetadata.TrustedMetadata
 	for i, b := range r.Roots {
@@ -318,8 +327,11 @@ func (r Repository) verifyRoots(now time.Time) (*trustedmetadata.TrustedMetadata
 // verifyReleases verifies all release descriptors against the targets. rules is the number of managed rules
 // releases, which have no file in r.
 func (r Repository) verifyReleases(t metadata.TargetsType, rules int) ([]fleet.NodeRelease, error) {
-	if present := len(r.Descriptors) + len(r.Plans) + rules; len(t.Targets) != present || present > MaxPublished || t.Delegations != nil {
-		return nil, fleet.Invalid("manifests", "%d releases and patch plans are signed, and %d are present: the counts must match and be at most %d, without delegations", len(t.Targets), present, MaxPublished)
+	if present := len(r.Descriptors) + len(r.Plans) + rules; len(t.Targets) != present || present > MaxPublished ||
+		t.Delegations != nil {
+		return nil, fleet.Invalid("manifests",
+			"%d releases and patch plans are signed, and %d are present: the counts must match and be at most %d, "+
+				"without delegations", len(t.Targets), present, MaxPublished)
 	}
 	out := make([]fleet.NodeRelease, 0, len(r.Descriptors))
 	for version, b := range r.Descriptors {
@@ -367,7 +379,9 @@ func verifyTarget(t metadata.TargetsType, name string, b []byte, label string) e
 // rolesOf returns the keys that root authorizes.
 func rolesOf(root metadata.RootType) (r Roles, err error) {
 	r.Threshold = root.Roles[metadata.ROOT].Threshold
-	for name, to := range map[string]*[]ed25519.PublicKey{metadata.ROOT: &r.Root, metadata.TARGETS: &r.Targets, metadata.TIMESTAMP: &r.Online} {
+	for name, to := range map[string]*[]ed25519.PublicKey{
+		metadata.ROOT: &r.Root, metadata.TARGETS: &r.Targets, metadata.TIMESTAMP: &r.Online,
+	} {
 		for _, id := range root.Roles[name].KeyIDs {
 			b, err := hex.DecodeString(root.Keys[id].Value.PublicKey)
 			if err != nil || len(b) != ed25519.PublicKeySize {
@@ -430,11 +444,13 @@ func (r Repository) PendingSignatures() (out []PendingSignatures, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := addPending("the new keys (with the previous keys)", previous.Signed, metadata.ROOT, root.Signatures); err != nil {
+		if err := addPending("the new keys (with the previous keys)", previous.Signed, metadata.ROOT,
+			root.Signatures); err != nil {
 			return nil, err
 		}
 	}
-	return out, errors.Join(addPending("root metadata", root.Signed, metadata.ROOT, root.Signatures), addPending("release list", root.Signed, metadata.TARGETS, t.Signatures))
+	return out, errors.Join(addPending("root metadata", root.Signed, metadata.ROOT, root.Signatures),
+		addPending("release list", root.Signed, metadata.TARGETS, t.Signatures))
 }
 
 // Roles returns the keys that the latest root authorizes.
@@ -472,7 +488,8 @@ func (r Repository) Root() []byte {
 // the chain.
 func (r Repository) CheckRoot(root []byte) error {
 	if !slices.ContainsFunc(r.Roots, func(b []byte) bool { return sameSigned(b, root) }) {
-		return fleet.NewError(fleet.ErrDenied, "roots", "the repository is not trusted: it does not contain your root metadata")
+		return fleet.NewError(fleet.ErrDenied, "roots",
+			"the repository is not trusted: it does not contain your root metadata")
 	}
 	return nil
 }

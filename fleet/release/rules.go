@@ -21,7 +21,9 @@ func RulesName(version string) string { return rulesPrefix + version + ".json" }
 
 // AddRules adds a managed rules release to the targets. Listed releases are immutable.
 func (r Repository) AddRules(version string, content []byte, expires time.Time) (Repository, error) {
-	added := fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))}}
+	added := fleet.RulesRelease{
+		Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))},
+	}
 	if err := added.Validate(); err != nil {
 		return r, err
 	}
@@ -30,7 +32,8 @@ func (r Repository) AddRules(version string, content []byte, expires time.Time) 
 	case err != nil || slices.Contains(listed, added):
 		return r, err
 	case slices.ContainsFunc(listed, func(o fleet.RulesRelease) bool { return o.Version == version }):
-		return r, fleet.NewError(fleet.ErrConflict, "version", "managed rules %s are already listed with different content: choose a new version", version)
+		return r, fleet.NewError(fleet.ErrConflict, "version",
+			"managed rules %s are already listed with different content: choose a new version", version)
 	}
 	return r.addTarget(RulesName(version), content, expires)
 }
@@ -145,7 +148,8 @@ func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
 	defer recoverAsError("metadata", &err)
 	next = t
 	if len(t.Root) == 0 {
-		return next, fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot load managed rules releases: updates_root_file is not set or not readable")
+		return next, fleet.NewError(fleet.ErrDenied, "updates_root_file",
+			"this node cannot load managed rules releases: updates_root_file is not set or not readable")
 	}
 	var r Repository
 	if err := fleet.DecodeStrict(offered, &r); err != nil {
@@ -179,7 +183,9 @@ func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
 		return next, err
 	}
 	next.Targets = r.Targets
-	next.Accepted = slices.DeleteFunc(slices.Clone(t.Accepted), func(r fleet.RulesRelease) bool { return !slices.Contains(listed, r) })
+	next.Accepted = slices.DeleteFunc(slices.Clone(t.Accepted), func(r fleet.RulesRelease) bool {
+		return !slices.Contains(listed, r)
+	})
 	return next, nil
 }
 
@@ -206,7 +212,8 @@ func (t RulesTrust) Accept(r fleet.RulesRelease, now time.Time) (RulesTrust, err
 	case err != nil:
 		return t, err
 	case !slices.Contains(listed, r):
-		return t, fleet.NewError(fleet.ErrDenied, "release", "managed rules %.40s are not listed: they were withdrawn or never signed", r.Version)
+		return t, fleet.NewError(fleet.ErrDenied, "release",
+			"managed rules %.40s are not listed: they were withdrawn or never signed", r.Version)
 	case root.Signed.IsExpired(now):
 		return t, expiredError(RootName(root.Signed.Version), root.Signed.Expires)
 	case targets.Signed.IsExpired(now):

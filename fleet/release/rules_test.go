@@ -13,7 +13,9 @@ import (
 
 func rulesRelease(version string) fleet.RulesRelease {
 	content := []byte("rules " + version)
-	return fleet.RulesRelease{Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))}}
+	return fleet.RulesRelease{
+		Version: version, Content: fleet.Content{Digest: fleet.DigestOf(content), Size: int64(len(content))},
+	}
 }
 
 func withRules(t testing.TB, r release.Repository, versions ...string) release.Repository {
@@ -77,7 +79,9 @@ func TestRulesTrust_CompromisedControlPlane(t *testing.T) {
 	unsigned := withRules(t, current, "6.6.6")
 	byOnlineKey := unsigned
 	byOnlineKey.Targets = forgedTargets(t, unsigned.Targets, onlineKey, unknownKey)
-	attacker := release.Roles{Root: publicKeys(unknownKey), Targets: publicKeys(unknownKey), Threshold: 1, Online: publicKeys(onlineKey)}
+	attacker := release.Roles{
+		Root: publicKeys(unknownKey), Targets: publicKeys(unknownKey), Threshold: 1, Online: publicKeys(onlineKey),
+	}
 	replaced := rulesRelease("6.6.6")
 	replaced.Version = "1.0.0"
 	for name, test := range map[string]struct {
@@ -85,15 +89,20 @@ func TestRulesTrust_CompromisedControlPlane(t *testing.T) {
 		rules   fleet.RulesRelease
 		wantErr string
 	}{
-		"unlisted release":             {current, rulesRelease("6.6.6"), "never signed"},
-		"other content":                {current, replaced, "never signed"},
-		"withdrawn release":            {current, rulesRelease("1.1.0"), "withdrawn"},
-		"rollback to older targets":    {before, rulesRelease("1.1.0"), "withdrawn"},
-		"unsigned release":             {unsigned, rulesRelease("6.6.6"), "too few"},
-		"release below the threshold":  {signed(t, unsigned, 3, 3), rulesRelease("6.6.6"), "too few"},
-		"signed by the online key":     {byOnlineKey, rulesRelease("6.6.6"), "too few"},
-		"rotation to attacker keys":    {signed(t, repo(unsigned.Rotate(attacker, year)), unknownKey), rulesRelease("6.6.6"), "2.root.json is rejected"},
-		"repository with its own root": {signed(t, withRules(t, repo(release.NewRepository(attacker, year)), "6.6.6"), unknownKey), rulesRelease("6.6.6"), "too few"},
+		"unlisted release":            {current, rulesRelease("6.6.6"), "never signed"},
+		"other content":               {current, replaced, "never signed"},
+		"withdrawn release":           {current, rulesRelease("1.1.0"), "withdrawn"},
+		"rollback to older targets":   {before, rulesRelease("1.1.0"), "withdrawn"},
+		"unsigned release":            {unsigned, rulesRelease("6.6.6"), "too few"},
+		"release below the threshold": {signed(t, unsigned, 3, 3), rulesRelease("6.6.6"), "too few"},
+		"signed by the online key":    {byOnlineKey, rulesRelease("6.6.6"), "too few"},
+		"rotation to attacker keys": {
+			signed(t, repo(unsigned.Rotate(attacker, year)), unknownKey), rulesRelease("6.6.6"), "2.root.json is rejected",
+		},
+		"repository with its own root": {
+			signed(t, withRules(t, repo(release.NewRepository(attacker, year)), "6.6.6"), unknownKey),
+			rulesRelease("6.6.6"), "too few",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			trust := must[release.RulesTrust](t)(trusting(t, before).Accept(rulesRelease("1.1.0"), noon))
@@ -133,7 +142,8 @@ func TestRulesTrust_Expiry(t *testing.T) {
 }
 
 func TestRulesTrust_WithoutRoot(t *testing.T) {
-	trust, err := release.NewRulesTrust(nil).Update(signed(t, withRules(t, signedRepository(t), "1.0.0"), 1, 2).OfflineMetadata())
+	trust, err := release.NewRulesTrust(nil).Update(signed(t, withRules(t, signedRepository(t), "1.0.0"), 1,
+		2).OfflineMetadata())
 	assertDenied(t, err, "updates_root_file")
 	_, err = trust.Accept(rulesRelease("1.0.0"), noon)
 	assertDenied(t, err, "no trusted")

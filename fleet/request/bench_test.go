@@ -26,7 +26,8 @@ func browser() http.Header {
 func order() []byte {
 	var items []string
 	for i := range 20 {
-		items = append(items, fmt.Sprintf(`{"id":%d,"name":"blue shirt number %d","price":12.50,"colours":["red","blue"],"gift":false}`, i, i))
+		items = append(items,
+			fmt.Sprintf(`{"id":%d,"name":"blue shirt number %d","price":12.50,"colours":["red","blue"],"gift":false}`, i, i))
 	}
 	return []byte(`{"user":"bob","note":"leave it at the door","items":[` + strings.Join(items, ",") + `]}`)
 }
@@ -35,8 +36,14 @@ func BenchmarkParse(b *testing.B) {
 	post := browser()
 	post.Set("Content-Type", "application/json")
 	for name, in := range map[string]request.Input{
-		"get":  {Method: "GET", Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com", URI: "/blogs/123/index.php?q=hello+world&page=2", Header: browser()},
-		"json": {Method: "POST", Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com", URI: "/api/v1/orders", Header: post, Body: order()},
+		"get": {
+			Method: "GET", Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com",
+			URI: "/blogs/123/index.php?q=hello+world&page=2", Header: browser(),
+		},
+		"json": {
+			Method: "POST", Scheme: "https", Proto: "HTTP/1.1", Host: "shop.example.com", URI: "/api/v1/orders",
+			Header: post, Body: order(),
+		},
 	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()

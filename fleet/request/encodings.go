@@ -164,7 +164,9 @@ func parseJWT(b *builder, n node) error {
 	if _, err := base64.RawURLEncoding.DecodeString(header); err != nil && !b.wants(&n, formatJWT) {
 		return errFormatMismatch
 	}
-	for _, part := range []struct{ name, text string }{{"jwt_header", header}, {"jwt_payload", payload}, {"jwt_signature", signature}} {
+	for _, part := range []struct{ name, text string }{
+		{"jwt_header", header}, {"jwt_payload", payload}, {"jwt_signature", signature},
+	} {
 		if part.text != "" && !b.add(n.child(part.text, part.text, "jwt", part.name)) {
 			return errStop
 		}

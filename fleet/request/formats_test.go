@@ -28,7 +28,8 @@ func b64(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) 
 // jwt returns a token with a binary signature.
 func jwt(payload string) string {
 	e := base64.RawURLEncoding
-	return e.EncodeToString([]byte(`{"alg":"HS256"}`)) + "." + e.EncodeToString([]byte(payload)) + "." + e.EncodeToString([]byte("\xff\x00\x01signature"))
+	return e.EncodeToString([]byte(`{"alg":"HS256"}`)) + "." + e.EncodeToString([]byte(payload)) + "." +
+		e.EncodeToString([]byte("\xff\x00\x01signature"))
 }
 
 func withHeader(in request.Input, name, value string) request.Input {
@@ -44,40 +45,146 @@ func TestParse_DetectsFormats(t *testing.T) {
 		point string
 		want  []string
 	}{
-		"xml element":                               {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`, []string{"bob"}},
-		"xml with a suffix type":                    {input("/", "application/soap+xml; charset=utf-8", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`, []string{"bob"}},
-		"xml labeled as text":                       {input("/", "text/plain", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`, []string{"bob"}},
-		"attribute":                                 {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","@id"]]`, []string{"7"}},
-		"repeated xml elements":                     {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","item"]]`, []string{"a", "b"}},
-		"indexed xml element":                       {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","item"],["array","1"]]`, []string{"b"}},
-		"text around a comment, unescaped":          {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","p"]]`, []string{"secret & x"}},
-		"a comment":                                 {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","p"],["hash","#comment"]]`, []string{" c "}},
-		"character data":                            {input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","q"]]`, []string{"<b>"}},
-		"base64 in an argument":                     {input("/?q="+b64("' or 1=1 --"), "", ""), `[["get","q"],["base64"]]`, []string{"' or 1=1 --"}},
-		"base64url":                                 {input("/?q="+base64.RawURLEncoding.EncodeToString([]byte("<script>~~~</script>")), "", ""), `[["get","q"],["base64"]]`, []string{"<script>~~~</script>"}},
-		"base64 with spaces for plus signs":         {input("/?q="+b64("ab>~cd>~ef>~"), "", ""), `[["get","q"],["base64"]]`, []string{"ab>~cd>~ef>~"}},
-		"json in base64":                            {input("/?q="+b64(`{"a":"b"}`), "", ""), `[["get","q"],["base64"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"json in base64 in json":                    {input("/", "application/json", `{"x":"`+b64(`{"a":"b"}`)+`"}`), `[["post"],["json_doc"],["hash","x"],["base64"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"basic credentials":                         {withHeader(input("/", "", ""), "Authorization", "Basic "+b64("user:secret")), `[["header","AUTHORIZATION"],["base64"]]`, []string{"user:secret"}},
-		"base64 in a cookie":                        {withHeader(input("/", "", ""), "Cookie", "a="+b64("some text")), `[["header","COOKIE"],["cookie","a"],["base64"]]`, []string{"some text"}},
-		"gzip in base64":                            {input("/?q="+strings.ReplaceAll(base64.StdEncoding.EncodeToString(compressed(`{"a":"b"}`)), "+", "%2B"), "", ""), `[["get","q"],["base64"],["gzip"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"bearer token claim":                        {withHeader(input("/", "", ""), "Authorization", "Bearer "+jwt(`{"name":"bob"}`)), `[["header","AUTHORIZATION"],["jwt","jwt_payload"],["base64"],["json_doc"],["hash","name"]]`, []string{"bob"}},
-		"token algorithm":                           {input("/?t="+jwt(`{"name":"bob"}`), "", ""), `[["get","t"],["jwt","jwt_header"],["base64"],["json_doc"],["hash","alg"]]`, []string{"HS256"}},
-		"compressed form":                           {withHeader(input("/", form, string(compressed("a=1&b=2"))), "Content-Encoding", "gzip"), `[["post"],["gzip"],["form_urlencoded","b"]]`, []string{"2"}},
-		"compressed form without gzip in the point": {withHeader(input("/", form, string(compressed("a=1&b=2"))), "Content-Encoding", "GZIP"), `[["post"],["form_urlencoded","b"]]`, []string{"2"}},
-		"compressed json":                           {withHeader(input("/", "application/json", string(compressed(`{"a":"b"}`))), "Content-Encoding", "x-gzip"), `[["post"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"graphql argument":                          {input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","id"]]`, []string{"7"}},
-		"object in graphql":                         {input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","where"],["hash","name"]]`, []string{"bob"}},
-		"list in graphql":                           {input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","where"],["hash","tags"],["array","1"]]`, []string{"b"}},
-		"nested graphql field":                      {input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","posts"],["hash","first"]]`, []string{"5"}},
-		"inline fragment":                           {input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","f"],["hash","a"]]`, []string{`block "q" `}},
-		"a fragment":                                {input("/", "application/graphql", query), `[["post"],["gql"],["hash","g"],["hash","enum"]]`, []string{"RED"}},
-		"variable's default":                        {input("/", "application/graphql", query), `[["post"],["gql"],["hash","$id"]]`, []string{"d"}},
-		"graphql in json":                           {input("/", "application/json", `{"query":"mutation { login(password: \"x\\\"y\") { id } }"}`), `[["post"],["json_doc"],["hash","query"],["gql"],["hash","login"],["hash","password"]]`, []string{`x"y`}},
-		"graphql in an argument":                    {input("/?query=%7Ba(b:1)%7D", "", ""), `[["get","query"],["gql"],["hash","a"],["hash","b"]]`, []string{"1"}},
-		"joined duplicates":                         {input("/?a=1&b=x&a=2", "", ""), `[["get","a"],["pollution"]]`, []string{"1,2"}},
-		"joined form duplicates":                    {input("/", form, "a=%31&a=2&a=3"), `[["post"],["form_urlencoded","a"],["pollution"]]`, []string{"1,2,3"}},
-		"duplicates without the joined value":       {input("/?a=1&b=x&a=2", "", ""), `[["get","a"]]`, []string{"1", "2"}},
+		"xml element": {
+			input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`,
+			[]string{"bob"},
+		},
+		"xml with a suffix type": {
+			input("/", "application/soap+xml; charset=utf-8", soap),
+			`[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`,
+			[]string{"bob"},
+		},
+		"xml labeled as text": {
+			input("/", "text/plain", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","user"]]`,
+			[]string{"bob"},
+		},
+		"attribute": {
+			input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","@id"]]`,
+			[]string{"7"},
+		},
+		"repeated xml elements": {
+			input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","item"]]`,
+			[]string{"a", "b"},
+		},
+		"indexed xml element": {
+			input("/", "text/xml", soap),
+			`[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","item"],["array","1"]]`,
+			[]string{"b"},
+		},
+		"text around a comment, unescaped": {
+			input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","p"]]`,
+			[]string{"secret & x"},
+		},
+		"a comment": {
+			input("/", "text/xml", soap),
+			`[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","p"],["hash","#comment"]]`,
+			[]string{" c "},
+		},
+		"character data": {
+			input("/", "text/xml", soap), `[["post"],["xml"],["hash","Envelope"],["hash","Body"],["hash","q"]]`,
+			[]string{"<b>"},
+		},
+		"base64 in an argument": {
+			input("/?q="+b64("' or 1=1 --"), "", ""), `[["get","q"],["base64"]]`, []string{"' or 1=1 --"},
+		},
+		"base64url": {
+			input("/?q="+base64.RawURLEncoding.EncodeToString([]byte("<script>~~~</script>")), "", ""),
+			`[["get","q"],["base64"]]`,
+			[]string{"<script>~~~</script>"},
+		},
+		"base64 with spaces for plus signs": {
+			input("/?q="+b64("ab>~cd>~ef>~"), "", ""), `[["get","q"],["base64"]]`, []string{"ab>~cd>~ef>~"},
+		},
+		"json in base64": {
+			input("/?q="+b64(`{"a":"b"}`), "", ""), `[["get","q"],["base64"],["json_doc"],["hash","a"]]`, []string{"b"},
+		},
+		"json in base64 in json": {
+			input("/", "application/json", `{"x":"`+b64(`{"a":"b"}`)+`"}`),
+			`[["post"],["json_doc"],["hash","x"],["base64"],["json_doc"],["hash","a"]]`,
+			[]string{"b"},
+		},
+		"basic credentials": {
+			withHeader(input("/", "", ""), "Authorization", "Basic "+b64("user:secret")),
+			`[["header","AUTHORIZATION"],["base64"]]`,
+			[]string{"user:secret"},
+		},
+		"base64 in a cookie": {
+			withHeader(input("/", "", ""), "Cookie", "a="+b64("some text")),
+			`[["header","COOKIE"],["cookie","a"],["base64"]]`,
+			[]string{"some text"},
+		},
+		"gzip in base64": {
+			input("/?q="+strings.ReplaceAll(base64.StdEncoding.EncodeToString(compressed(`{"a":"b"}`)), "+", "%2B"), "",
+				""), `[["get","q"],["base64"],["gzip"],["json_doc"],["hash","a"]]`, []string{"b"},
+		},
+		"bearer token claim": {
+			withHeader(input("/", "", ""), "Authorization", "Bearer "+jwt(`{"name":"bob"}`)),
+			`[["header","AUTHORIZATION"],["jwt","jwt_payload"],["base64"],["json_doc"],["hash","name"]]`,
+			[]string{"bob"},
+		},
+		"token algorithm": {
+			input("/?t="+jwt(`{"name":"bob"}`), "", ""),
+			`[["get","t"],["jwt","jwt_header"],["base64"],["json_doc"],["hash","alg"]]`,
+			[]string{"HS256"},
+		},
+		"compressed form": {
+			withHeader(input("/", form, string(compressed("a=1&b=2"))), "Content-Encoding", "gzip"),
+			`[["post"],["gzip"],["form_urlencoded","b"]]`,
+			[]string{"2"},
+		},
+		"compressed form without gzip in the point": {
+			withHeader(input("/", form, string(compressed("a=1&b=2"))), "Content-Encoding", "GZIP"),
+			`[["post"],["form_urlencoded","b"]]`,
+			[]string{"2"},
+		},
+		"compressed json": {
+			withHeader(input("/", "application/json", string(compressed(`{"a":"b"}`))), "Content-Encoding", "x-gzip"),
+			`[["post"],["json_doc"],["hash","a"]]`,
+			[]string{"b"},
+		},
+		"graphql argument": {
+			input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","id"]]`, []string{"7"},
+		},
+		"object in graphql": {
+			input("/", "application/graphql", query),
+			`[["post"],["gql"],["hash","account"],["hash","where"],["hash","name"]]`,
+			[]string{"bob"},
+		},
+		"list in graphql": {
+			input("/", "application/graphql", query),
+			`[["post"],["gql"],["hash","account"],["hash","where"],["hash","tags"],["array","1"]]`,
+			[]string{"b"},
+		},
+		"nested graphql field": {
+			input("/", "application/graphql", query),
+			`[["post"],["gql"],["hash","account"],["hash","posts"],["hash","first"]]`,
+			[]string{"5"},
+		},
+		"inline fragment": {
+			input("/", "application/graphql", query), `[["post"],["gql"],["hash","account"],["hash","f"],["hash","a"]]`,
+			[]string{`block "q" `},
+		},
+		"a fragment": {
+			input("/", "application/graphql", query), `[["post"],["gql"],["hash","g"],["hash","enum"]]`, []string{"RED"},
+		},
+		"variable's default": {
+			input("/", "application/graphql", query), `[["post"],["gql"],["hash","$id"]]`, []string{"d"},
+		},
+		"graphql in json": {
+			input("/", "application/json", `{"query":"mutation { login(password: \"x\\\"y\") { id } }"}`),
+			`[["post"],["json_doc"],["hash","query"],["gql"],["hash","login"],["hash","password"]]`,
+			[]string{`x"y`},
+		},
+		"graphql in an argument": {
+			input("/?query=%7Ba(b:1)%7D", "", ""), `[["get","query"],["gql"],["hash","a"],["hash","b"]]`, []string{"1"},
+		},
+		"joined duplicates": {
+			input("/?a=1&b=x&a=2", "", ""), `[["get","a"],["pollution"]]`, []string{"1,2"},
+		},
+		"joined form duplicates": {
+			input("/", form, "a=%31&a=2&a=3"), `[["post"],["form_urlencoded","a"],["pollution"]]`, []string{"1,2,3"},
+		},
+		"duplicates without the joined value": {input("/?a=1&b=x&a=2", "", ""), `[["get","a"]]`, []string{"1", "2"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := request.Parse(test.in, request.Limits{})
@@ -101,19 +208,42 @@ func TestAt_ParsesOnDemand(t *testing.T) {
 		point string
 		want  []string
 	}{
-		"binary base64":                   {input("/?q=AAECAw==", "", ""), `[["get","q"],["base64"]]`, []string{"\x00\x01\x02\x03"}},
-		"short base64":                    {input("/?q=YQ", "", ""), `[["get","q"],["base64"]]`, []string{"a"}},
-		"json in short base64":            {input("/?q=WzFd", "", ""), `[["get","q"],["base64"],["json_doc"],["array","0"]]`, []string{"1"}},
-		"one binary and one text value":   {input("/?q=AAECAw==&q="+b64("some text"), "", ""), `[["get","q"],["base64"]]`, []string{"some text", "\x00\x01\x02\x03"}},
-		"percent in a header":             {withHeader(input("/", "", ""), "X-A", "%41"), `[["header","X-A"],["percent"]]`, []string{"A"}},
-		"form in a header":                {withHeader(input("/", "", ""), "X-A", "a=%41&b=c"), `[["header","X-A"],["form_urlencoded","a"]]`, []string{"A"}},
-		"xml in an argument":              {input("/?q=%3Ca%3Eb%3C/a%3E", "", ""), `[["get","q"],["xml"],["hash","a"]]`, []string{"b"}},
-		"graphql under another name":      {input("/?q=%7Ba(b:1)%7D", "", ""), `[["get","q"],["gql"],["hash","a"],["hash","b"]]`, []string{"1"}},
-		"json in the path":                {input("/x/%7B%22a%22:1%7D/y", "", ""), `[["path","1"],["json_doc"],["hash","a"]]`, []string{"1"}},
-		"unrecognized token":              {input("/?t=e30.e30.x", "", ""), `[["get","t"],["jwt","jwt_payload"]]`, []string{"e30"}},
-		"format mismatch":                 {input("/?q=%7B", "", ""), `[["get","q"],["json_doc"],["hash","a"]]`, nil},
-		"names below an on-demand parser": {input("/?q=WzFd", "", ""), `[["get","q"],["base64"],["json_doc"],["array_name"]]`, []string{"0"}},
-		"duplicate in another format":     {input("/?q=1&q=%2541", "", ""), `[["get","q"],["array","1"],["percent"]]`, []string{"A"}},
+		"binary base64": {
+			input("/?q=AAECAw==", "", ""), `[["get","q"],["base64"]]`, []string{"\x00\x01\x02\x03"},
+		},
+		"short base64": {input("/?q=YQ", "", ""), `[["get","q"],["base64"]]`, []string{"a"}},
+		"json in short base64": {
+			input("/?q=WzFd", "", ""), `[["get","q"],["base64"],["json_doc"],["array","0"]]`, []string{"1"},
+		},
+		"one binary and one text value": {
+			input("/?q=AAECAw==&q="+b64("some text"), "", ""), `[["get","q"],["base64"]]`,
+			[]string{"some text", "\x00\x01\x02\x03"},
+		},
+		"percent in a header": {
+			withHeader(input("/", "", ""), "X-A", "%41"), `[["header","X-A"],["percent"]]`, []string{"A"},
+		},
+		"form in a header": {
+			withHeader(input("/", "", ""), "X-A", "a=%41&b=c"), `[["header","X-A"],["form_urlencoded","a"]]`, []string{"A"},
+		},
+		"xml in an argument": {
+			input("/?q=%3Ca%3Eb%3C/a%3E", "", ""), `[["get","q"],["xml"],["hash","a"]]`, []string{"b"},
+		},
+		"graphql under another name": {
+			input("/?q=%7Ba(b:1)%7D", "", ""), `[["get","q"],["gql"],["hash","a"],["hash","b"]]`, []string{"1"},
+		},
+		"json in the path": {
+			input("/x/%7B%22a%22:1%7D/y", "", ""), `[["path","1"],["json_doc"],["hash","a"]]`, []string{"1"},
+		},
+		"unrecognized token": {
+			input("/?t=e30.e30.x", "", ""), `[["get","t"],["jwt","jwt_payload"]]`, []string{"e30"},
+		},
+		"format mismatch": {input("/?q=%7B", "", ""), `[["get","q"],["json_doc"],["hash","a"]]`, nil},
+		"names below an on-demand parser": {
+			input("/?q=WzFd", "", ""), `[["get","q"],["base64"],["json_doc"],["array_name"]]`, []string{"0"},
+		},
+		"duplicate in another format": {
+			input("/?q=1&q=%2541", "", ""), `[["get","q"],["array","1"],["percent"]]`, []string{"A"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := request.Parse(test.in, request.Limits{})
@@ -133,7 +263,8 @@ func TestAt_ParsesOnDemand(t *testing.T) {
 }
 
 func TestUnder_ReturnsDescendants(t *testing.T) {
-	r := request.Parse(withHeader(input("/?card=1&card=2", "application/json", string(compressed(`{"card":{"no":"41","cvv":[1]},"cards":3}`))), "Content-Encoding", "gzip"), request.Limits{})
+	r := request.Parse(withHeader(input("/?card=1&card=2", "application/json",
+		string(compressed(`{"card":{"no":"41","cvv":[1]},"cards":3}`))), "Content-Encoding", "gzip"), request.Limits{})
 	for p, want := range map[string][]string{
 		`[["post"],["json_doc"],["hash","card"]]`: {"41", "1"},
 		`[["get","card"]]`:                        {"1", "2", "1,2"},
@@ -150,7 +281,8 @@ func TestUnder_ReturnsDescendants(t *testing.T) {
 
 func TestParse_LeavesPlainValues(t *testing.T) {
 	for _, v := range []string{
-		"password", "12345678", "8f14e45fceea167a5a36dedd4bea2543", "checkout", "deadbeefdeadbeef", "hello+world+again", "aaaaaaaa", "/blogs/123/index", "a.b.c",
+		"password", "12345678", "8f14e45fceea167a5a36dedd4bea2543", "checkout", "deadbeefdeadbeef", "hello+world+again",
+		"aaaaaaaa", "/blogs/123/index", "a.b.c",
 		"www.example.com", "2026-11-22", "550e8400-e29b-41d4-a716-446655440000", "query", "<b>bold</b>", "100%25+sure",
 	} {
 		r := request.Parse(input("/?query="+v, "", ""), request.Limits{})
@@ -171,22 +303,66 @@ func TestParse_LimitsExpansion(t *testing.T) {
 		in   request.Input
 		want request.Problem
 	}{
-		"gzip bomb":                   {withHeader(input("/", form, string(bomb)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong}},
-		"excessive compression ratio": {withHeader(input("/", "application/json", string(ratio)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong}},
-		"broken gzip":                 {withHeader(input("/", form, string(compressed("a=1")[:20])), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"xml entities":                {input("/", "text/xml", laughs), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonEntities}},
-		"undeclared entity":           {input("/", "text/xml", `<a>&b;</a>`), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"deep xml":                    {input("/", "text/xml", strings.Repeat("<a>", 10_000)+strings.Repeat("</a>", 10_000)), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"too many xml elements":       {input("/", "text/xml", "<a>"+strings.Repeat("<b/>", 10_000)+"</a>"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooManyValues}},
-		"unterminated xml":            {input("/", "text/xml", "<a><b>"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"unsupported xml charset":     {input("/", "text/xml", `<?xml version="1.0" encoding="utf-16"?><a/>`), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"broken graphql":              {input("/", "application/graphql", `{ a(b: }`), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"deep graphql":                {input("/", "application/graphql", strings.Repeat("{a", 10_000)), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"deep fragments":              {input("/", "application/graphql", strings.Repeat("{...", 10_000)), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"deep list":                   {input("/", "application/graphql", "{a(b:"+strings.Repeat("[", 10_000)), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"deep json":                   {input("/", "application/json", strings.Repeat(`{"a":`, 5_000)+"1"+strings.Repeat("}", 5_000)), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"too many arguments":          {input("/?"+many, "", ""), request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues}},
-		"too many fields":             {input("/", form, many), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooManyValues}},
+		"gzip bomb": {
+			withHeader(input("/", form, string(bomb)), "Content-Encoding", "gzip"),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong},
+		},
+		"excessive compression ratio": {
+			withHeader(input("/", "application/json", string(ratio)), "Content-Encoding", "gzip"),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong},
+		},
+		"broken gzip": {
+			withHeader(input("/", form, string(compressed("a=1")[:20])), "Content-Encoding", "gzip"),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"xml entities": {
+			input("/", "text/xml", laughs), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonEntities},
+		},
+		"undeclared entity": {
+			input("/", "text/xml", `<a>&b;</a>`),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"deep xml": {
+			input("/", "text/xml", strings.Repeat("<a>", 10_000)+strings.Repeat("</a>", 10_000)),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"too many xml elements": {
+			input("/", "text/xml", "<a>"+strings.Repeat("<b/>", 10_000)+"</a>"),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooManyValues},
+		},
+		"unterminated xml": {
+			input("/", "text/xml", "<a><b>"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"unsupported xml charset": {
+			input("/", "text/xml", `<?xml version="1.0" encoding="utf-16"?><a/>`),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"broken graphql": {
+			input("/", "application/graphql", `{ a(b: }`),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"deep graphql": {
+			input("/", "application/graphql", strings.Repeat("{a", 10_000)),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"deep fragments": {
+			input("/", "application/graphql", strings.Repeat("{...", 10_000)),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"deep list": {
+			input("/", "application/graphql", "{a(b:"+strings.Repeat("[", 10_000)),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"deep json": {
+			input("/", "application/json", strings.Repeat(`{"a":`, 5_000)+"1"+strings.Repeat("}", 5_000)),
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"too many arguments": {
+			input("/?"+many, "", ""), request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues},
+		},
+		"too many fields": {
+			input("/", form, many), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooManyValues},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := request.Parse(test.in, request.Limits{})
@@ -210,7 +386,8 @@ func TestParse_LimitsExpansion(t *testing.T) {
 }
 
 func TestParse_DoesNotExpandEntities(t *testing.T) {
-	r := request.Parse(input("/", "text/xml", `<!DOCTYPE l [<!ENTITY a SYSTEM "file:///etc/passwd">]><l>x&a;y</l>`), request.Limits{})
+	r := request.Parse(input("/", "text/xml", `<!DOCTYPE l [<!ENTITY a SYSTEM "file:///etc/passwd">]><l>x&a;y</l>`),
+		request.Limits{})
 	for p, want := range map[string]string{
 		`[["post"],["xml"],["hash","l"]]`:        "x&a;y",
 		`[["post"],["xml"],["hash","#doctype"]]`: `DOCTYPE l [<!ENTITY a SYSTEM "file:///etc/passwd">]`,
@@ -228,10 +405,19 @@ func TestParse_TruncatedBody(t *testing.T) {
 		in    request.Input
 		point string
 	}{
-		"xml":             {input("/", "text/xml", `<r><a>x</a><b>y`), `[["post"],["xml"],["hash","r"],["hash","a"]]`},
-		"graphql":         {input("/", "application/graphql", `{f(a:"x",b:"y`), `[["post"],["gql"],["hash","f"],["hash","a"]]`},
-		"multipart":       {input("/", "multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nx\r\n--b\r\nContent-Dispo"), `[["post"],["multipart","a"]]`},
-		"compressed json": {withHeader(input("/", "application/json", string(whole[:len(whole)-12])), "Content-Encoding", "gzip"), `[["post"],["json_doc"],["hash","a"]]`},
+		"xml": {input("/", "text/xml", `<r><a>x</a><b>y`), `[["post"],["xml"],["hash","r"],["hash","a"]]`},
+		"graphql": {
+			input("/", "application/graphql", `{f(a:"x",b:"y`), `[["post"],["gql"],["hash","f"],["hash","a"]]`,
+		},
+		"multipart": {
+			input("/", "multipart/form-data; boundary=b",
+				"--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nx\r\n--b\r\nContent-Dispo"),
+			`[["post"],["multipart","a"]]`,
+		},
+		"compressed json": {
+			withHeader(input("/", "application/json", string(whole[:len(whole)-12])), "Content-Encoding", "gzip"),
+			`[["post"],["json_doc"],["hash","a"]]`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			test.in.Truncated = true

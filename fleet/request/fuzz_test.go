@@ -14,18 +14,36 @@ func FuzzParse(f *testing.F) {
 	for _, seed := range []struct{ uri, contentType, cookie, body string }{
 		{"/blogs/123/index.php?q=aaa&q=%2527", form, "a=b; c=%41", "a=1&b=2&a=%257B%22a%22"},
 		{"http://u:p@h/?x={\"a\":[1]}", "application/json", "=;=", `{"a":{"b":[1,{"c":"{\"d\":\"e\"}"}]},"a":null}`},
-		{"*", "multipart/form-data; boundary=b", "", "--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nx\r\n--b--\r\n"},
+		{
+			"*", "multipart/form-data; boundary=b", "",
+			"--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nx\r\n--b--\r\n",
+		},
 		{"", "text/xml", ";;", "<a/>"},
-		{"/?a=b&a=Yz1kJmU9Zg==", "text/xml", "a=eyJhbGciOiJIUzI1NiJ9.eyJhIjoiYiJ9.c", `<?xml version="1.0"?><!DOCTYPE a [<!ENTITY e "x">]><a b="c">&e;<d/><d>t</d><!-- c --></a>`},
-		{"/?query={a(b:1)}", "application/graphql", "", `mutation M($a:[I!]="x"){b:login(password:"p",c:{d:[1,"""e"""]})@f(g:$a){h...on I{j}...K}} # l`},
-		{"/?query=%7Ba(b:1)%7D", "application/json", "", `{"query":"{a(b:\"c\")}","x":"` + base64.StdEncoding.EncodeToString(compressed("hello hello")) + `"}`},
-		{"/%", "multipart/form-data; boundary=b", "", "--b\r\nContent-Disposition: form-data; name=\"a\"; filename=\"f\"\r\n\r\nx\r\n--b--\r\n"},
+		{
+			"/?a=b&a=Yz1kJmU9Zg==", "text/xml", "a=eyJhbGciOiJIUzI1NiJ9.eyJhIjoiYiJ9.c",
+			`<?xml version="1.0"?><!DOCTYPE a [<!ENTITY e "x">]><a b="c">&e;<d/><d>t</d><!-- c --></a>`,
+		},
+		{
+			"/?query={a(b:1)}", "application/graphql", "",
+			`mutation M($a:[I!]="x"){b:login(password:"p",c:{d:[1,"""e"""]})@f(g:$a){h...on I{j}...K}} # l`,
+		},
+		{
+			"/?query=%7Ba(b:1)%7D", "application/json", "",
+			`{"query":"{a(b:\"c\")}","x":"` + base64.StdEncoding.EncodeToString(compressed("hello hello")) + `"}`,
+		},
+		{
+			"/%", "multipart/form-data; boundary=b", "",
+			"--b\r\nContent-Disposition: form-data; name=\"a\"; filename=\"f\"\r\n\r\nx\r\n--b--\r\n",
+		},
 	} {
 		f.Add(seed.uri, seed.contentType, seed.cookie, []byte(seed.body))
 	}
 	lim := request.Limits{Depth: 8, Values: 64, ValueBytes: 1 << 10, Inflated: 4 << 10}
 	f.Fuzz(func(t *testing.T, uri, contentType, cookie string, body []byte) {
-		in := request.Input{Method: "POST", URI: uri, Header: http.Header{"Content-Type": {contentType}, "Cookie": {cookie, cookie}}, Body: body, Host: "h"}
+		in := request.Input{
+			Method: "POST", URI: uri, Header: http.Header{"Content-Type": {contentType}, "Cookie": {cookie, cookie}},
+			Body: body, Host: "h",
+		}
 		r := request.Parse(in, lim)
 		size := 0
 		for _, v := range r.All() {
@@ -39,7 +57,8 @@ func FuzzParse(f *testing.F) {
 		}
 		// Each value is decompressed or no longer than its parent, except that an invalid byte becomes the 3 bytes of
 		// U+FFFD. The depth of points is bounded.
-		if limit := 6*(lim.Depth+2)*lim.Inflated + 6*(lim.Depth+2)*(len(uri)+2*len(cookie)+len(body)+len(contentType)+2); len(r.All()) > lim.Values || size > limit {
+		if limit := 6*(lim.Depth+2)*lim.Inflated + 6*(lim.Depth+2)*(len(uri)+2*len(cookie)+len(body)+len(contentType)+
+			2); len(r.All()) > lim.Values || size > limit {
 			t.Fatalf("%d values of %d bytes; the limit is %d", len(r.All()), size, limit)
 		}
 		if len(r.Problems()) > lim.Values+16 {

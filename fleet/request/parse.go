@@ -35,7 +35,10 @@ const typicalValues = 32
 // Limits.ValueBytes is retained but not parsed further.
 func Parse(in Input, lim Limits) *Request {
 	lim = lim.orDefault()
-	r := &Request{in: in, lim: lim, values: make([]Value, 0, typicalValues), plain: make([]fleet.Point, 0, typicalValues), parsed: make([]uint16, 0, typicalValues)}
+	r := &Request{
+		in: in, lim: lim, values: make([]Value, 0, typicalValues), plain: make([]fleet.Point, 0, typicalValues),
+		parsed: make([]uint16, 0, typicalValues),
+	}
 	b := &builder{r: r, lim: lim, reparseBudget: reparseFloor + reparseFactor*requestSize(in), inflateBudget: lim.Inflated}
 	b.addRequestLine()
 	b.addHeaders()

@@ -32,7 +32,9 @@ const (
 )
 
 // formatNames are the names of the formats in points.
-var formatNames = [numFormats]string{"gzip", "form_urlencoded", "multipart", "json_doc", "xml", "gql", "cookie", "jwt", "base64", "percent"}
+var formatNames = [numFormats]string{
+	"gzip", "form_urlencoded", "multipart", "json_doc", "xml", "gql", "cookie", "jwt", "base64", "percent",
+}
 
 // Formats returns the names of all formats that Parse reads, as they appear in points.
 func Formats() []string { return slices.Clone(formatNames[:]) }
@@ -210,7 +212,8 @@ func isJSON(n *node) bool {
 // isJSONSequence reports whether n is a body that starts with a JSON document, without claiming to be a single one.
 // More documents may follow, as in NDJSON.
 func isJSONSequence(n *node) bool {
-	return n.media.isBody && !isJSONType(n.media.kind) && json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil
+	return n.media.isBody && !isJSONType(n.media.kind) &&
+		json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil
 }
 
 func isJSONType(kind string) bool {
@@ -307,7 +310,8 @@ func (d *jsonDoc) addTruncatedString(n node, rest string) {
 }
 
 func isCookie(n *node) bool {
-	return n.Point[0][0] == "header" && n.Name == "COOKIE" && (len(n.Point) == 1 || len(n.Point) == 2 && n.Point[1][0] == "array")
+	return n.Point[0][0] == "header" && n.Name == "COOKIE" && (len(n.Point) == 1 ||
+		len(n.Point) == 2 && n.Point[1][0] == "array")
 }
 
 func parseCookie(b *builder, n node) error {

@@ -80,7 +80,8 @@ func isSimplePath(path string) bool {
 // isPathByte reports whether c may appear unescaped in a path (RFC 3986 section 3.3). Brackets are allowed because they
 // are common in practice.
 func isPathByte(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte("/-_.~!$&'()*+,;=:@[]", c) >= 0
+	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' ||
+		strings.IndexByte("/-_.~!$&'()*+,;=:@[]", c) >= 0
 }
 
 const upperHex = "0123456789ABCDEF"
@@ -140,7 +141,8 @@ func countDots(segment string) int {
 const maxDecodeRounds = 8
 
 // lookalikes replaces the characters that some servers treat as a slash or a dot.
-var lookalikes = strings.NewReplacer(`\`, "/", "\uff0f", "/", "\u2215", "/", "\u2044", "/", "\uff3c", "/", "\uff0e", ".", "\u2024", ".")
+var lookalikes = strings.NewReplacer(`\`, "/", "\uff0f", "/", "\u2215", "/", "\u2044", "/", "\uff3c", "/", "\uff0e",
+	".", "\u2024", ".")
 
 // looseReading returns the most lenient interpretation of a decoded path. It decodes repeatedly, accepts overlong UTF-8
 // and lookalike separators, drops control characters, ends a segment at a semicolon or NUL, and merges slashes. Dot

@@ -36,12 +36,16 @@ func TestLocate(t *testing.T) {
 		"/%2561dmin":        {Forward: "/%2561dmin", Readings: []string{"/%61dmin", "/admin"}},
 		"/admin;x=1/y":      {Forward: "/admin;x=1/y", Readings: []string{"/admin;x=1/y", "/admin/y"}},
 		`/a\b`:              {Forward: "/a%5Cb", Readings: []string{`/a\b`, "/a/b"}},
-		"/x%2f..%2fadmin|":  {Forward: "/x%2f..%2fadmin%7C", Readings: []string{"/x/../admin|", "/admin|"}, Ambiguous: true, Unresolved: true},
-		"/..;/admin":        {Forward: "/..;/admin", Readings: []string{"/..;/admin", "/../admin", "/admin"}, Ambiguous: true, Unresolved: true},
-		"/a%00.php":         {Forward: "/a%00.php", Readings: []string{"/a\x00.php", "/a"}, Ambiguous: true},
-		"/5%2510y.pdf":      {Forward: "/5%2510y.pdf", Readings: []string{"/5%10y.pdf", "/5y.pdf"}},
-		"/a%2500":           {Forward: "/a%2500", Readings: []string{"/a%00", "/a"}},
-		"/%c1%a1dmin":       {Forward: "/%c1%a1dmin", Readings: []string{"/\xc1\xa1dmin", "/admin"}, Ambiguous: true},
+		"/x%2f..%2fadmin|": {
+			Forward: "/x%2f..%2fadmin%7C", Readings: []string{"/x/../admin|", "/admin|"}, Ambiguous: true, Unresolved: true,
+		},
+		"/..;/admin": {
+			Forward: "/..;/admin", Readings: []string{"/..;/admin", "/../admin", "/admin"}, Ambiguous: true, Unresolved: true,
+		},
+		"/a%00.php":    {Forward: "/a%00.php", Readings: []string{"/a\x00.php", "/a"}, Ambiguous: true},
+		"/5%2510y.pdf": {Forward: "/5%2510y.pdf", Readings: []string{"/5%10y.pdf", "/5y.pdf"}},
+		"/a%2500":      {Forward: "/a%2500", Readings: []string{"/a%00", "/a"}},
+		"/%c1%a1dmin":  {Forward: "/%c1%a1dmin", Readings: []string{"/\xc1\xa1dmin", "/admin"}, Ambiguous: true},
 	} {
 		if diff := cmp.Diff(want, request.Locate(path)); diff != "" {
 			t.Errorf("%q (-want +got):\n%s", path, diff)
@@ -51,8 +55,10 @@ func TestLocate(t *testing.T) {
 
 func TestLocate_AmbiguousPaths(t *testing.T) {
 	for _, path := range []string{
-		"/..%2fadmin", "/a/..%5cadmin", `/a/..\admin`, "/%252e%252e/admin", "/%252e%252e%252fadmin", "/a/%2e%2e%2fadmin", "/..;a=b/admin",
-		"/a/.;x/b", "/a/..%3b/admin", "/%c0%ae%c0%ae/admin", "/a%c0%afadmin", "/%e0%80%af", "/%f0%80%80%af", "/a%00", "/.%2509./admin", "/%25c0%25ae%25c0%25ae/admin", "/a%0d%0aX:y",
+		"/..%2fadmin", "/a/..%5cadmin", `/a/..\admin`, "/%252e%252e/admin", "/%252e%252e%252fadmin",
+		"/a/%2e%2e%2fadmin", "/..;a=b/admin",
+		"/a/.;x/b", "/a/..%3b/admin", "/%c0%ae%c0%ae/admin", "/a%c0%afadmin", "/%e0%80%af", "/%f0%80%80%af", "/a%00",
+		"/.%2509./admin", "/%25c0%25ae%25c0%25ae/admin", "/a%0d%0aX:y",
 		"/a/%ef%bc%8e%ef%bc%8e/admin", "/a/..%ef%bc%8fadmin", "/a/..%20/admin", "/%25252525252e%25252525252e/admin", "/%7f",
 	} {
 		if l := request.Locate(path); !l.Ambiguous {
@@ -89,7 +95,9 @@ func TestAttributes_AllPathReadings(t *testing.T) {
 
 // The forwarded path is a fixed point of Locate, and net/url decodes it to the first reading.
 func FuzzLocate(f *testing.F) {
-	for _, s := range []string{"/", "/a/../b", "/%2e%2e/%252e", "//x;y/..;/z", `/\..\`, "/%c0%ae", "/%", "/a%2fb|", "*", "/.", "/\x00\xff"} {
+	for _, s := range []string{
+		"/", "/a/../b", "/%2e%2e/%252e", "//x;y/..;/z", `/\..\`, "/%c0%ae", "/%", "/a%2fb|", "*", "/.", "/\x00\xff",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, path string) {

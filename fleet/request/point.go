@@ -42,13 +42,17 @@ var elements = map[string]element{
 	"xml":             {after: []string{"*"}},
 	"gql":             {after: []string{"*"}},
 	"hash":            {arg: argName, after: []string{"json_doc", "xml", "gql", "hash", "array"}},
-	"array":           {arg: argIndex, after: []string{"get", "header", "form_urlencoded", "multipart", "file_name", "cookie", "json_doc", "hash", "array"}},
-	"pollution":       {after: []string{"get", "header", "form_urlencoded", "multipart", "cookie"}},
-	"cookie":          {arg: argName, after: []string{"header", "array"}},
-	"percent":         {after: []string{"*"}},
-	"base64":          {after: []string{"*"}},
-	"gzip":            {after: []string{"*"}},
-	"jwt":             {arg: argPart, after: []string{"*"}},
+	"array": {
+		arg: argIndex, after: []string{
+			"get", "header", "form_urlencoded", "multipart", "file_name", "cookie", "json_doc", "hash", "array",
+		},
+	},
+	"pollution": {after: []string{"get", "header", "form_urlencoded", "multipart", "cookie"}},
+	"cookie":    {arg: argName, after: []string{"header", "array"}},
+	"percent":   {after: []string{"*"}},
+	"base64":    {after: []string{"*"}},
+	"gzip":      {after: []string{"*"}},
+	"jwt":       {arg: argPart, after: []string{"*"}},
 }
 
 // jwtParts are the valid arguments of jwt.
@@ -74,7 +78,9 @@ func ValidatePoint(p fleet.Point) error {
 	prev := ""
 	for i, e := range Canonical(p) {
 		if len(e) == 0 || len(e) > 2 {
-			return fleet.Invalid("point", "element %d of the point has %d strings: use a name and at most one argument, such as [\"get\",\"q\"]", i+1, len(e))
+			return fleet.Invalid("point",
+				"element %d of the point has %d strings: use a name and at most one argument, such as [\"get\",\"q\"]",
+				i+1, len(e))
 		}
 		name, wildcard := elementName(e[0])
 		kind, known := elements[name]
@@ -88,9 +94,11 @@ func ValidatePoint(p fleet.Point) error {
 		case kind.after == nil && i > 0:
 			return fleet.Invalid("point", "%q starts a point and cannot follow %q", e[0], prev)
 		case kind.after != nil && i == 0:
-			return fleet.Invalid("point", "%q cannot start a point: start with uri, path, action_name, action_ext, get, header or post", e[0])
+			return fleet.Invalid("point",
+				"%q cannot start a point: start with uri, path, action_name, action_ext, get, header or post", e[0])
 		case kind.after != nil && kind.after[0] != "*" && !slices.Contains(kind.after, prev):
-			return fleet.Invalid("point", "%q cannot follow %q: it must follow one of %s", e[0], prev, strings.Join(kind.after, ", "))
+			return fleet.Invalid("point", "%q cannot follow %q: it must follow one of %s", e[0], prev,
+				strings.Join(kind.after, ", "))
 		}
 		if err := checkArgument(e, kind.arg, wildcard); err != nil {
 			return err

@@ -69,7 +69,8 @@ const (
 
 // Reasons lists all values of Reason.
 var Reasons = []Reason{
-	ReasonTruncated, ReasonUnparsable, ReasonNoParser, ReasonTooManyValues, ReasonTooDeep, ReasonTooLong, ReasonDecompressedTooLong, ReasonEntities,
+	ReasonTruncated, ReasonUnparsable, ReasonNoParser, ReasonTooManyValues, ReasonTooDeep, ReasonTooLong,
+	ReasonDecompressedTooLong, ReasonEntities,
 	ReasonAmbiguousPath,
 }
 

@@ -19,7 +19,10 @@ func input(uri, contentType, body string) request.Input {
 	if contentType != "" {
 		h.Set("Content-Type", contentType)
 	}
-	return request.Input{Method: "POST", Scheme: "https", Proto: "HTTP/1.1", Host: "Shop.Example.com:8443", URI: uri, Header: h, Body: []byte(body), Instance: "shop"}
+	return request.Input{
+		Method: "POST", Scheme: "https", Proto: "HTTP/1.1", Host: "Shop.Example.com:8443", URI: uri, Header: h,
+		Body: []byte(body), Instance: "shop",
+	}
 }
 
 const form = "application/x-www-form-urlencoded"
@@ -50,33 +53,64 @@ content
 		point string
 		want  []string
 	}{
-		"path segment":                        {input("/blogs/123/index.php?q=aaa", "", ""), `[["path","1"]]`, []string{"123"}},
-		"whole path, decoded":                 {input("/a%2fb/c", "", ""), `[["path"]]`, []string{"/a/b/c"}},
-		"every path segment":                  {input("/a/b/c", "", ""), `[["path_all"]]`, []string{"a", "b"}},
-		"action's name":                       {input("/blogs/123/index.php?q=aaa", "", ""), `[["action_name"]]`, []string{"index"}},
-		"action's extension":                  {input("/blogs/123/index.php?q=aaa", "", ""), `[["action_ext"]]`, []string{"php"}},
-		"no extension":                        {input("/blogs/", "", ""), `[["action_ext"]]`, nil},
-		"an absolute target":                  {input("http://u:p@host/a/b.c?q=1", "", ""), `[["path"]]`, []string{"/a/b.c"}},
-		"decoded argument":                    {input("/?q=a+b%27", "", ""), `[["get","q"]]`, []string{"a b'"}},
-		"query as an alias of get":            {input("/?q=1", "", ""), `[["query","q"]]`, []string{"1"}},
-		"both values of a duplicate":          {input("/?q=1&q=2", "", ""), `[["get","q"]]`, []string{"1", "2"}},
-		"one value of a duplicate":            {input("/?q=1&q=2", "", ""), `[["get","q"],["array","1"]]`, []string{"2"}},
-		"every argument":                      {input("/?a=1&b=2", "", ""), `[["get_all"]]`, []string{"1", "2"}},
-		"argument names":                      {input("/?a=1&b=2&a=3", "", ""), `[["get_name"]]`, []string{"a", "b"}},
-		"doubly encoded argument":             {input("/?q=%2527", "", ""), `[["get","q"],["percent"]]`, []string{"'"}},
-		"json in an argument":                 {input("/?q=%7B%22a%22:%22b%22%7D", "", ""), `[["get","q"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"header in any case":                  {input("/", "", ""), `[["header","user-agent"]]`, []string{"test"}},
-		"host header":                         {input("/", "", ""), `[["header","HOST"]]`, []string{"Shop.Example.com:8443"}},
-		"the raw body":                        {input("/", form, "a=1"), `[["post"]]`, []string{"a=1"}},
-		"form field":                          {input("/", form+"; charset=utf-8", "a=1&b=%32"), `[["post"],["form_urlencoded","b"]]`, []string{"2"}},
-		"form without a content type":         {input("/", "", "a=1"), `[["post"],["form_urlencoded","a"]]`, []string{"1"}},
-		"json field":                          {input("/", "application/json", `{"a":{"b":[1,"x\u0041",true]}}`), `[["post"],["json_doc"],["hash","a"],["hash","b"],["array","1"]]`, []string{"xA"}},
-		"json number":                         {input("/", "application/vnd.api+json", `{"n": 12345678901234567890}`), `[["post"],["json_doc"],["hash","n"]]`, []string{"12345678901234567890"}},
-		"both values of a duplicate json key": {input("/", "application/json", `{"a":1,"a":2}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"1", "2"}},
-		"json labeled as text":                {input("/", "text/plain", `{"a":"b"}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"b"}},
-		"json inside a json string":           {input("/", "application/json", `{"a":"{\"b\":\"c\"}"}`), `[["post"],["json_doc"],["hash","a"],["json_doc"],["hash","b"]]`, []string{"c"}},
-		"multipart field":                     {input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","note"]]`, []string{"hello"}},
-		"name of a multipart file, unchanged": {input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","doc"],["file_name"]]`, []string{"../x.php"}},
+		"path segment": {
+			input("/blogs/123/index.php?q=aaa", "", ""), `[["path","1"]]`, []string{"123"},
+		},
+		"whole path, decoded": {input("/a%2fb/c", "", ""), `[["path"]]`, []string{"/a/b/c"}},
+		"every path segment":  {input("/a/b/c", "", ""), `[["path_all"]]`, []string{"a", "b"}},
+		"action's name": {
+			input("/blogs/123/index.php?q=aaa", "", ""), `[["action_name"]]`, []string{"index"},
+		},
+		"action's extension": {
+			input("/blogs/123/index.php?q=aaa", "", ""), `[["action_ext"]]`, []string{"php"},
+		},
+		"no extension":               {input("/blogs/", "", ""), `[["action_ext"]]`, nil},
+		"an absolute target":         {input("http://u:p@host/a/b.c?q=1", "", ""), `[["path"]]`, []string{"/a/b.c"}},
+		"decoded argument":           {input("/?q=a+b%27", "", ""), `[["get","q"]]`, []string{"a b'"}},
+		"query as an alias of get":   {input("/?q=1", "", ""), `[["query","q"]]`, []string{"1"}},
+		"both values of a duplicate": {input("/?q=1&q=2", "", ""), `[["get","q"]]`, []string{"1", "2"}},
+		"one value of a duplicate":   {input("/?q=1&q=2", "", ""), `[["get","q"],["array","1"]]`, []string{"2"}},
+		"every argument":             {input("/?a=1&b=2", "", ""), `[["get_all"]]`, []string{"1", "2"}},
+		"argument names":             {input("/?a=1&b=2&a=3", "", ""), `[["get_name"]]`, []string{"a", "b"}},
+		"doubly encoded argument":    {input("/?q=%2527", "", ""), `[["get","q"],["percent"]]`, []string{"'"}},
+		"json in an argument": {
+			input("/?q=%7B%22a%22:%22b%22%7D", "", ""), `[["get","q"],["json_doc"],["hash","a"]]`, []string{"b"},
+		},
+		"header in any case": {input("/", "", ""), `[["header","user-agent"]]`, []string{"test"}},
+		"host header":        {input("/", "", ""), `[["header","HOST"]]`, []string{"Shop.Example.com:8443"}},
+		"the raw body":       {input("/", form, "a=1"), `[["post"]]`, []string{"a=1"}},
+		"form field": {
+			input("/", form+"; charset=utf-8", "a=1&b=%32"), `[["post"],["form_urlencoded","b"]]`, []string{"2"},
+		},
+		"form without a content type": {input("/", "", "a=1"), `[["post"],["form_urlencoded","a"]]`, []string{"1"}},
+		"json field": {
+			input("/", "application/json", `{"a":{"b":[1,"x\u0041",true]}}`),
+			`[["post"],["json_doc"],["hash","a"],["hash","b"],["array","1"]]`,
+			[]string{"xA"},
+		},
+		"json number": {
+			input("/", "application/vnd.api+json", `{"n": 12345678901234567890}`),
+			`[["post"],["json_doc"],["hash","n"]]`,
+			[]string{"12345678901234567890"},
+		},
+		"both values of a duplicate json key": {
+			input("/", "application/json", `{"a":1,"a":2}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"1", "2"},
+		},
+		"json labeled as text": {
+			input("/", "text/plain", `{"a":"b"}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"b"},
+		},
+		"json inside a json string": {
+			input("/", "application/json", `{"a":"{\"b\":\"c\"}"}`),
+			`[["post"],["json_doc"],["hash","a"],["json_doc"],["hash","b"]]`,
+			[]string{"c"},
+		},
+		"multipart field": {
+			input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","note"]]`, []string{"hello"},
+		},
+		"name of a multipart file, unchanged": {
+			input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","doc"],["file_name"]]`,
+			[]string{"../x.php"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := request.Parse(test.in, request.Limits{})
@@ -123,18 +157,58 @@ func TestParse_Problems(t *testing.T) {
 		lim  request.Limits
 		want request.Problem
 	}{
-		"a truncated body":                 {truncated, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTruncated}},
-		"declared gzip but not compressed": {gzipped, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"encoding without parser":          {brotli, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"conflicting content types":        {twoTypes, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"broken json":                      {input("/", "application/json", `{"a":`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"text":                             {input("/", "text/plain", `hello`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"multipart sent as a form":         {input("/", form, "--b\r\nname=\"password\"\r\n\r\nx"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"multipart without a part":         {input("/", "multipart/form-data; boundary=b", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"multipart without boundary":       {input("/", "multipart/form-data", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"json over the depth":              {input("/", "application/json", deep), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"more arguments than allowed":      {input("/?"+strings.Repeat("a=1&", 50), "", ""), request.Limits{Values: 20}, request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues}},
-		"value over the limit":             {input("/?q="+strings.Repeat("a", 50), "", ""), request.Limits{ValueBytes: 20}, request.Problem{Point: fleet.Point{{"get", "q"}}, Reason: request.ReasonTooLong}},
+		"a truncated body": {
+			truncated, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTruncated},
+		},
+		"declared gzip but not compressed": {
+			gzipped, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"encoding without parser": {
+			brotli, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser},
+		},
+		"conflicting content types": {
+			twoTypes, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser},
+		},
+		"broken json": {
+			input("/", "application/json", `{"a":`),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"text": {
+			input("/", "text/plain", `hello`),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser},
+		},
+		"multipart sent as a form": {
+			input("/", form, "--b\r\nname=\"password\"\r\n\r\nx"),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"multipart without a part": {
+			input("/", "multipart/form-data; boundary=b", "nothing"),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"multipart without boundary": {
+			input("/", "multipart/form-data", "nothing"),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable},
+		},
+		"json over the depth": {
+			input("/", "application/json", deep),
+			request.Limits{},
+			request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep},
+		},
+		"more arguments than allowed": {
+			input("/?"+strings.Repeat("a=1&", 50), "", ""),
+			request.Limits{Values: 20},
+			request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues},
+		},
+		"value over the limit": {
+			input("/?q="+strings.Repeat("a", 50), "", ""),
+			request.Limits{ValueBytes: 20},
+			request.Problem{Point: fleet.Point{{"get", "q"}}, Reason: request.ReasonTooLong},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			problems := request.Parse(test.in, test.lim).Problems()
@@ -213,8 +287,9 @@ func TestAttribute(t *testing.T) {
 	r := request.Parse(input("/blogs/123/ind%65x.php?q=aaa", "", ""), request.Limits{})
 	for attribute, want := range map[string]string{
 		"host": "shop.example.com", "method": "POST", "scheme": "https", "proto": "HTTP/1.1", "instance": "shop",
-		"uri": "/blogs/123/index.php?q=aaa", "path[0]": "blogs", "path[1]": "123", "action_name": "index", "action_ext": "php",
-		"query[q]": "aaa", "get[q]": "aaa", "header[user-agent]": "test",
+		"uri": "/blogs/123/index.php?q=aaa", "path[0]": "blogs", "path[1]": "123", "action_name": "index",
+		"action_ext": "php",
+		"query[q]":   "aaa", "get[q]": "aaa", "header[user-agent]": "test",
 	} {
 		got, present, err := r.Attribute(attribute)
 		if err != nil || !present || got != want {

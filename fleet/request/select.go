@@ -80,7 +80,8 @@ func (r *Request) parseOnDemand(p fleet.Point) *Request {
 			}
 			if b == nil {
 				b = &builder{
-					r: &Request{in: r.in, lim: r.lim}, lim: r.lim, reparseBudget: reparseFloor + reparseFactor*requestSize(r.in), inflateBudget: r.lim.Inflated, want: p,
+					r: &Request{in: r.in, lim: r.lim}, lim: r.lim,
+					reparseBudget: reparseFloor + reparseFactor*requestSize(r.in), inflateBudget: r.lim.Inflated, want: p,
 				}
 			}
 			n := node{Value: v, plain: r.plain[i]}
@@ -260,8 +261,9 @@ func splitAttribute(point string) (name, arg string, err error) {
 }
 
 func unknownAttribute(point string) error {
-	return fleet.Invalid("conditions", "unknown condition point %q: use host, method, scheme, proto, uri, path[n], action_name, action_ext, "+
-		"query[name], header[NAME] or instance", point)
+	return fleet.Invalid("conditions",
+		"unknown condition point %q: use host, method, scheme, proto, uri, path[n], action_name, action_ext, "+
+			"query[name], header[NAME] or instance", point)
 }
 
 func hostOnly(s string) string {

@@ -26,7 +26,8 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 		return condition{}, err
 	}
 	if len(c.Value) > fleet.MaxPatternLength {
-		return condition{}, fleet.NewError(fleet.ErrTooLarge, "conditions", "the value has %d bytes; the limit is %d", len(c.Value), fleet.MaxPatternLength)
+		return condition{}, fleet.NewError(fleet.ErrTooLarge, "conditions", "the value has %d bytes; the limit is %d",
+			len(c.Value), fleet.MaxPatternLength)
 	}
 	compiled := condition{point: c.Point, onPath: request.IsPathAttribute(c.Point)}
 	// Hostnames are case-insensitive (RFC 4343).
@@ -65,7 +66,8 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 		}
 		compiled.match = re.MatchString
 	default:
-		return condition{}, fleet.Invalid("conditions", "unknown condition type %q: use equal, iequal, regex or absent", string(c.Type))
+		return condition{}, fleet.Invalid("conditions", "unknown condition type %q: use equal, iequal, regex or absent",
+			string(c.Type))
 	}
 	return compiled, nil
 }

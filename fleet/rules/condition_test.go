@@ -70,14 +70,16 @@ func TestMode_MostSpecificRuleWins(t *testing.T) {
 			req := parse(uri, "")
 			for _, ids := range [][2]fleet.RuleID{{"a", "b"}, {"b", "a"}} {
 				s := compile(t, modeRule(ids[0], fleet.ModeBlock, test.win...), modeRule(ids[1], fleet.ModeOff, test.lose...))
-				if got := s.Mode(fleet.ModeMonitoring, "", req, noon); got != (rules.Setting{Mode: fleet.ModeBlock, Layer: rules.LayerLocation, Rule: ids[0]}) {
+				if got := s.Mode(fleet.ModeMonitoring, "", req,
+					noon); got != (rules.Setting{Mode: fleet.ModeBlock, Layer: rules.LayerLocation, Rule: ids[0]}) {
 					t.Errorf("got %+v, want rule %s", got, ids[0])
 				}
 			}
 		})
 	}
 	// The lowest ID breaks a tie.
-	s := compile(t, modeRule("b", fleet.ModeOff, is("path[0]", "shop")), modeRule("a", fleet.ModeBlock, is("path[1]", "cart")))
+	s := compile(t, modeRule("b", fleet.ModeOff, is("path[0]", "shop")),
+		modeRule("a", fleet.ModeBlock, is("path[1]", "cart")))
 	if got := s.Mode(fleet.ModeMonitoring, "", parse(uri, ""), noon); got.Rule != "a" {
 		t.Errorf("got %+v, want the first id", got)
 	}
@@ -100,7 +102,8 @@ func TestMode_UnconditionalRuleSetsTenantMode(t *testing.T) {
 		}
 	}
 	var none *rules.Set
-	if got := none.Mode(fleet.ModeInherit, "", parse("/", ""), noon); got != (rules.Setting{Mode: "monitoring", Layer: "default"}) || none.HasRequestConditions() {
+	if got := none.Mode(fleet.ModeInherit, "", parse("/", ""),
+		noon); got != (rules.Setting{Mode: "monitoring", Layer: "default"}) || none.HasRequestConditions() {
 		t.Errorf("without rules: got %+v, want the default", got)
 	}
 }
@@ -123,13 +126,21 @@ func TestEvaluate_AdditiveRulesAllApply(t *testing.T) {
 
 func TestSet_MostSpecificHeaderAndPage(t *testing.T) {
 	header := func(id fleet.RuleID, name, value string, conditions ...fleet.RuleCondition) fleet.BundleRule {
-		return fleet.BundleRule{ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: name, Value: value, Conditions: conditions}}
+		return fleet.BundleRule{
+			ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: name, Value: value, Conditions: conditions},
+		}
 	}
 	page := func(id fleet.RuleID, body string, conditions ...fleet.RuleCondition) fleet.BundleRule {
-		return fleet.BundleRule{ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: body}, Conditions: conditions}}
+		return fleet.BundleRule{
+			ID: id, Spec: fleet.RuleSpec{
+				Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: body},
+				Conditions: conditions,
+			},
+		}
 	}
 	s := compile(t,
-		header("h1", "X-Frame-Options", "SAMEORIGIN"), header("h2", "x-frame-options", "DENY", is("path[0]", "admin")), header("h3", "X-Team", "web"),
+		header("h1", "X-Frame-Options", "SAMEORIGIN"), header("h2", "x-frame-options", "DENY", is("path[0]", "admin")),
+		header("h3", "X-Team", "web"),
 		page("p1", "all"), page("p2", "admin", is("path[0]", "admin")),
 	)
 	for uri, want := range map[string]struct {
@@ -158,12 +169,26 @@ func TestSet_IgnoresExpiredRules(t *testing.T) {
 	s := compile(t,
 		fleet.BundleRule{ID: "detector", Spec: expiring(spec("x1", nil))},
 		fleet.BundleRule{ID: "stays", Spec: spec("x1", nil)},
-		fleet.BundleRule{ID: "patch", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "q"}}})},
-		fleet.BundleRule{ID: "types", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}})},
-		fleet.BundleRule{ID: "disable", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"stays"}})},
+		fleet.BundleRule{
+			ID: "patch", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "q"}}}),
+		},
+		fleet.BundleRule{
+			ID: "types", Spec: expiring(fleet.RuleSpec{
+				Kind: fleet.RuleVPatch, AttackTypes: []fleet.AttackType{fleet.AttackSQLi},
+			}),
+		},
+		fleet.BundleRule{
+			ID: "disable", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"stays"}}),
+		},
 		fleet.BundleRule{ID: "mode", Spec: expiring(modeRule("", fleet.ModeBlock).Spec)},
-		fleet.BundleRule{ID: "header", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-A", Value: "b"})},
-		fleet.BundleRule{ID: "page", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: "b"}})},
+		fleet.BundleRule{
+			ID: "header", Spec: expiring(fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-A", Value: "b"}),
+		},
+		fleet.BundleRule{
+			ID: "page", Spec: expiring(fleet.RuleSpec{
+				Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: "b"},
+			}),
+		},
 	)
 	req := parse("/?q=x1", "")
 	type outcome struct {
@@ -175,7 +200,10 @@ func TestSet_IgnoresExpiredRules(t *testing.T) {
 	}
 	at := func(now time.Time) outcome {
 		f := s.Evaluate(req, now)
-		o := outcome{Mode: s.Mode(fleet.ModeInherit, "", req, now).Mode, Headers: len(s.Headers(req, now)), Page: s.Page(req, now) != nil}
+		o := outcome{
+			Mode: s.Mode(fleet.ModeInherit, "", req, now).Mode, Headers: len(s.Headers(req, now)),
+			Page: s.Page(req, now) != nil,
+		}
 		_, _, o.Patched = f.Patched(fleet.AttackSQLi, nil)
 		for _, m := range f.Matches {
 			o.Matches = append(o.Matches, m.Rule)
@@ -196,9 +224,22 @@ func TestRules_DotSegments(t *testing.T) {
 		return []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "uri", Value: prefix + "/**"}}
 	}
 	set, err := rules.Compile([]fleet.BundleRule{
-		{ID: "exclusion", Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}, Conditions: under("/public")}},
-		{ID: "generous", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1000, PerSeconds: 1}, Conditions: under("/public")}},
-		{ID: "strict", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 1}, Conditions: under("/login")}},
+		{
+			ID:   "exclusion",
+			Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}, Conditions: under("/public")},
+		},
+		{
+			ID: "generous", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1000, PerSeconds: 1},
+				Conditions: under("/public"),
+			},
+		},
+		{
+			ID: "strict", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 1},
+				Conditions: under("/login"),
+			},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -211,7 +252,8 @@ func TestRules_DotSegments(t *testing.T) {
 		if got := set.Evaluate(req, noon).Disabled(fleet.AttackSQLi, "942100", nil); got != public {
 			t.Errorf("%s: excluded = %t, want %t", path, got, public)
 		}
-		if got := slices.ContainsFunc(set.Limits(req, noon), func(l rules.Limit) bool { return l.Rule == "strict" }); got == public {
+		if got := slices.ContainsFunc(set.Limits(req, noon),
+			func(l rules.Limit) bool { return l.Rule == "strict" }); got == public {
 			t.Errorf("%s: counted by the strict limit = %t, want %t", path, got, !public)
 		}
 	}

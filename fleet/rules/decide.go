@@ -33,10 +33,14 @@ type behavior struct {
 
 // behaviors defines each mode. Virtual patches and rate limits block in every mode that inspects.
 var behaviors = map[fleet.Mode]behavior{
-	fleet.ModeOff:          {},
-	fleet.ModeMonitoring:   {inspects: true, reports: true, blocksDeny: true, allowPasses: true},
-	fleet.ModeSafeBlocking: {inspects: true, reports: true, blocks: []Source{SourceGray}, blocksDeny: true, allowPasses: true},
-	fleet.ModeBlock:        {inspects: true, reports: true, blocks: []Source{SourceNone, SourceGray}, blocksDeny: true, allowPasses: true},
+	fleet.ModeOff:        {},
+	fleet.ModeMonitoring: {inspects: true, reports: true, blocksDeny: true, allowPasses: true},
+	fleet.ModeSafeBlocking: {
+		inspects: true, reports: true, blocks: []Source{SourceGray}, blocksDeny: true, allowPasses: true,
+	},
+	fleet.ModeBlock: {
+		inspects: true, reports: true, blocks: []Source{SourceNone, SourceGray}, blocksDeny: true, allowPasses: true,
+	},
 }
 
 // Inspects reports whether requests from source are inspected in mode. Denylisted and allowlisted clients are not.
@@ -227,7 +231,8 @@ func (s *Set) BlocksWhileMonitoring(req *request.Request, now time.Time) bool {
 func FailCauses(r *request.Request) []fleet.FailCause {
 	for _, p := range r.Problems() {
 		switch p.Reason {
-		case request.ReasonTruncated, request.ReasonTooManyValues, request.ReasonTooDeep, request.ReasonTooLong, request.ReasonDecompressedTooLong:
+		case request.ReasonTruncated, request.ReasonTooManyValues, request.ReasonTooDeep, request.ReasonTooLong,
+			request.ReasonDecompressedTooLong:
 			return []fleet.FailCause{fleet.FailOverLimit}
 		case request.ReasonUnparsable, request.ReasonNoParser, request.ReasonEntities: // scored by the engine
 		case request.ReasonAmbiguousPath: // see RejectsPath

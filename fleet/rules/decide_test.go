@@ -98,14 +98,28 @@ func TestResolve_Precedence(t *testing.T) {
 		layers rules.Layers
 		want   rules.Setting
 	}{
-		"defaults":                      {rules.Layers{}, rules.Setting{Mode: "monitoring", Layer: "default"}},
-		"host inherits the default":     {rules.Layers{Host: "inherit"}, rules.Setting{Mode: "monitoring", Layer: "default"}},
-		"host inherits":                 {rules.Layers{Tenant: "block", TenantRule: "t", Host: "inherit"}, rules.Setting{Mode: "block", Layer: "tenant", Rule: "t"}},
-		"host overrides tenant":         {rules.Layers{Tenant: "block", Host: "off"}, rules.Setting{Mode: "off", Layer: "host"}},
-		"location overrides host":       {rules.Layers{Host: "off", Location: "block", LocationRule: "l"}, rules.Setting{Mode: "block", Layer: "location", Rule: "l"}},
-		"kill switch overrides all":     {rules.Layers{Location: "block", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "kill_switch"}},
-		"kill switch is never stricter": {rules.Layers{Host: "off", Kill: "monitoring"}, rules.Setting{Mode: "off", Layer: "host"}},
-		"kill switch without effect":    {rules.Layers{Host: "monitoring", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "host"}},
+		"defaults":                  {rules.Layers{}, rules.Setting{Mode: "monitoring", Layer: "default"}},
+		"host inherits the default": {rules.Layers{Host: "inherit"}, rules.Setting{Mode: "monitoring", Layer: "default"}},
+		"host inherits": {
+			rules.Layers{Tenant: "block", TenantRule: "t", Host: "inherit"},
+			rules.Setting{Mode: "block", Layer: "tenant", Rule: "t"},
+		},
+		"host overrides tenant": {
+			rules.Layers{Tenant: "block", Host: "off"}, rules.Setting{Mode: "off", Layer: "host"},
+		},
+		"location overrides host": {
+			rules.Layers{Host: "off", Location: "block", LocationRule: "l"},
+			rules.Setting{Mode: "block", Layer: "location", Rule: "l"},
+		},
+		"kill switch overrides all": {
+			rules.Layers{Location: "block", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "kill_switch"},
+		},
+		"kill switch is never stricter": {
+			rules.Layers{Host: "off", Kill: "monitoring"}, rules.Setting{Mode: "off", Layer: "host"},
+		},
+		"kill switch without effect": {
+			rules.Layers{Host: "monitoring", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "host"},
+		},
 	} {
 		if diff := cmp.Diff(test.want, rules.Resolve(test.layers)); diff != "" {
 			t.Errorf("%s: %s", name, diff)

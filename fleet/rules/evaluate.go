@@ -95,7 +95,9 @@ func (s *Set) Evaluate(r *request.Request, now time.Time) *Result {
 func (f *Result) evaluateRule(r *rule, evaluate func() (Match, bool)) (m Match, ok bool) {
 	defer func() {
 		if v := recover(); v != nil {
-			f.Failures = append(f.Failures, Failure{Rule: r.id, Err: fmt.Errorf("rule %s panicked: %s", r.id, panicKind(v)), Stack: debug.Stack()})
+			f.Failures = append(f.Failures, Failure{
+				Rule: r.id, Err: fmt.Errorf("rule %s panicked: %s", r.id, panicKind(v)), Stack: debug.Stack(),
+			})
 			m, ok = Match{}, false
 		}
 	}()
@@ -316,7 +318,8 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 	var out []Limit
 	var decided []fleet.Point
 	for _, r := range s.limits {
-		if slices.ContainsFunc(decided, func(p fleet.Point) bool { return samePoint(p, r.point) }) || r.expired(now) || !r.applies(req) {
+		if slices.ContainsFunc(decided, func(p fleet.Point) bool { return samePoint(p, r.point) }) || r.expired(now) ||
+			!r.applies(req) {
 			continue
 		}
 		if r.mustApply(req) { // otherwise a generous limit could shadow the limit of the resource that the origin selects

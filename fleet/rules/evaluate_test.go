@@ -20,38 +20,84 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		spec  fleet.RuleSpec
 		field string
 	}{
-		"unknown kind":                            {fleet.RuleSpec{Kind: "rewrite"}, "kind"},
-		"a mode":                                  {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
-		"invalid mode":                            {fleet.RuleSpec{Kind: "mode", Mode: "inherit"}, "mode"},
-		"missing mode":                            {fleet.RuleSpec{Kind: "mode"}, "mode"},
-		"mode with a pattern":                     {fleet.RuleSpec{Kind: "mode", Mode: "off", Pattern: "x"}, "pattern"},
-		"mode with a point":                       {fleet.RuleSpec{Kind: "mode", Mode: "off", Point: fleet.Point{{"get", "q"}}}, "point"},
-		"detector with a mode":                    {fleet.RuleSpec{Kind: "regex", Pattern: "x", AttackType: "sqli", Mode: "off"}, "mode"},
-		"detector without a type":                 {fleet.RuleSpec{Kind: "regex", Pattern: "x"}, "attack_type"},
-		"patch for a type":                        {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli}, ""},
-		"patch for a parameter":                   {fleet.RuleSpec{Kind: "vpatch", Point: fleet.Point{{"get", "q"}}}, ""},
-		"unrestricted patch":                      {fleet.RuleSpec{Kind: "vpatch"}, "point"},
-		"patch with type and pattern":             {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Pattern: "x"}, "pattern"},
-		"experimental patch":                      {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Experimental: true}, "experimental"},
-		"patch for an unknown type":               {fleet.RuleSpec{Kind: "vpatch", AttackTypes: []fleet.AttackType{"sql"}}, "attack_types"},
-		"duplicate type":                          {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: []fleet.AttackType{"sqli", "sqli"}}, "attack_types"},
-		"disabled type":                           {fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: sqli, Point: fleet.Point{{"post"}}}, ""},
-		"a disabled rule":                         {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"942100", "rule-1"}}, ""},
-		"no disabled rule":                        {fleet.RuleSpec{Kind: "disable_rule"}, "rules"},
-		"disabled rule without an id":             {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"a b"}}, "rules"},
-		"sensitive data at a point":               {fleet.RuleSpec{Kind: "sensitive_data", Point: fleet.Point{{"get", "q"}}}, ""},
+		"unknown kind":        {fleet.RuleSpec{Kind: "rewrite"}, "kind"},
+		"a mode":              {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
+		"invalid mode":        {fleet.RuleSpec{Kind: "mode", Mode: "inherit"}, "mode"},
+		"missing mode":        {fleet.RuleSpec{Kind: "mode"}, "mode"},
+		"mode with a pattern": {fleet.RuleSpec{Kind: "mode", Mode: "off", Pattern: "x"}, "pattern"},
+		"mode with a point": {
+			fleet.RuleSpec{Kind: "mode", Mode: "off", Point: fleet.Point{{"get", "q"}}}, "point",
+		},
+		"detector with a mode": {
+			fleet.RuleSpec{Kind: "regex", Pattern: "x", AttackType: "sqli", Mode: "off"}, "mode",
+		},
+		"detector without a type": {fleet.RuleSpec{Kind: "regex", Pattern: "x"}, "attack_type"},
+		"patch for a type":        {fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli}, ""},
+		"patch for a parameter":   {fleet.RuleSpec{Kind: "vpatch", Point: fleet.Point{{"get", "q"}}}, ""},
+		"unrestricted patch":      {fleet.RuleSpec{Kind: "vpatch"}, "point"},
+		"patch with type and pattern": {
+			fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Pattern: "x"}, "pattern",
+		},
+		"experimental patch": {
+			fleet.RuleSpec{Kind: "vpatch", AttackTypes: sqli, Experimental: true}, "experimental",
+		},
+		"patch for an unknown type": {
+			fleet.RuleSpec{Kind: "vpatch", AttackTypes: []fleet.AttackType{"sql"}}, "attack_types",
+		},
+		"duplicate type": {
+			fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: []fleet.AttackType{"sqli", "sqli"}}, "attack_types",
+		},
+		"disabled type": {
+			fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: sqli, Point: fleet.Point{{"post"}}}, "",
+		},
+		"a disabled rule": {
+			fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"942100", "rule-1"}}, "",
+		},
+		"no disabled rule":            {fleet.RuleSpec{Kind: "disable_rule"}, "rules"},
+		"disabled rule without an id": {fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"a b"}}, "rules"},
+		"sensitive data at a point": {
+			fleet.RuleSpec{Kind: "sensitive_data", Point: fleet.Point{{"get", "q"}}}, "",
+		},
 		"sensitive data by a pattern":             {fleet.RuleSpec{Kind: "sensitive_data", Pattern: `\d{16}`}, ""},
 		"sensitive data without point or pattern": {fleet.RuleSpec{Kind: "sensitive_data"}, "point"},
-		"a header":                                {fleet.RuleSpec{Kind: "set_response_header", Header: "X-Frame-Options", Value: "DENY"}, ""},
-		"reserved header":                         {fleet.RuleSpec{Kind: "set_response_header", Header: "Content-length", Value: "0"}, "header"},
-		"header with a line break":                {fleet.RuleSpec{Kind: "set_response_header", Header: "X-A", Value: "b\r\nSet-Cookie: a=b"}, "value"},
-		"header with a bad name":                  {fleet.RuleSpec{Kind: "set_response_header", Header: "X A", Value: "b"}, "header"},
-		"a page":                                  {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
-		"a JSON page":                             {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":"{{request_id}}"}`}}, ""},
-		"invalid JSON page":                       {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":{{request_id}}`}}, "page.body"},
-		"page with unsupported content type":      {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/plain", Body: "no"}}, "page.content_type"},
-		"page with status 200":                    {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Status: 200, Body: "no"}}, "page.status"},
-		"page over the limit":                     {fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("a", fleet.MaxBlockPageBytes+1)}}, "page.body"},
+		"a header": {
+			fleet.RuleSpec{Kind: "set_response_header", Header: "X-Frame-Options", Value: "DENY"}, "",
+		},
+		"reserved header": {
+			fleet.RuleSpec{Kind: "set_response_header", Header: "Content-length", Value: "0"}, "header",
+		},
+		"header with a line break": {
+			fleet.RuleSpec{Kind: "set_response_header", Header: "X-A", Value: "b\r\nSet-Cookie: a=b"}, "value",
+		},
+		"header with a bad name": {
+			fleet.RuleSpec{Kind: "set_response_header", Header: "X A", Value: "b"}, "header",
+		},
+		"a page": {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
+		"a JSON page": {
+			fleet.RuleSpec{
+				Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":"{{request_id}}"}`},
+			}, "",
+		},
+		"invalid JSON page": {
+			fleet.RuleSpec{
+				Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":{{request_id}}`},
+			}, "page.body",
+		},
+		"page with unsupported content type": {
+			fleet.RuleSpec{Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/plain", Body: "no"}},
+			"page.content_type",
+		},
+		"page with status 200": {
+			fleet.RuleSpec{
+				Kind: "block_page", Page: &fleet.BlockPage{ContentType: "text/html", Status: 200, Body: "no"},
+			}, "page.status",
+		},
+		"page over the limit": {
+			fleet.RuleSpec{
+				Kind: "block_page",
+				Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("a", fleet.MaxBlockPageBytes+1)},
+			}, "page.body",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := rules.Validate(test.spec)
@@ -70,7 +116,8 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 
 func TestAdmit_EnforcesBudget(t *testing.T) {
 	for name, pattern := range map[string]string{
-		"nested repetition": `((a{1,100}b){1,100}c){1,10}`, "repeated large class": `[a-z0-9]{999}[a-z]{999}[a-z]{999}[a-z]{999}[a-z]{9}`,
+		"nested repetition":      `((a{1,100}b){1,100}c){1,10}`,
+		"repeated large class":   `[a-z0-9]{999}[a-z]{999}[a-z]{999}[a-z]{999}[a-z]{9}`,
 		"pattern in a condition": "",
 	} {
 		s := spec(pattern, nil)
@@ -84,10 +131,13 @@ func TestAdmit_EnforcesBudget(t *testing.T) {
 	// Each rule is within the budget, but their sum is not. The error names the first rule over it.
 	bundle := make([]fleet.BundleRule, 100)
 	for i := range bundle {
-		bundle[i] = fleet.BundleRule{ID: fleet.RuleID(fmt.Sprintf("r%d", i)), Spec: spec(`[a-z]{900}[0-9]{900}[a-f]{900}x`, nil)}
+		bundle[i] = fleet.BundleRule{
+			ID: fleet.RuleID(fmt.Sprintf("r%d", i)), Spec: spec(`[a-z]{900}[0-9]{900}[a-f]{900}x`, nil),
+		}
 	}
 	_, err := rules.Admit(bundle)
-	if !errors.Is(err, fleet.ErrTooLarge) || !strings.Contains(err.Error(), `rule "r9`) || !strings.Contains(err.Error(), "instructions") {
+	if !errors.Is(err, fleet.ErrTooLarge) || !strings.Contains(err.Error(), `rule "r9`) ||
+		!strings.Contains(err.Error(), "instructions") {
 		t.Errorf("Admit: got %v, want ErrTooLarge naming the rule", err)
 	}
 	if _, err := rules.Compile(bundle); err != nil {
@@ -97,9 +147,23 @@ func TestAdmit_EnforcesBudget(t *testing.T) {
 
 func TestResult_Disabled(t *testing.T) {
 	s := compile(t,
-		fleet.BundleRule{ID: "type", Spec: fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{"sqli"}, Point: fleet.Point{{"post"}, {"json_doc"}}}},
-		fleet.BundleRule{ID: "id", Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}, Conditions: []fleet.RuleCondition{is("path[0]", "blog")}}},
-		fleet.BundleRule{ID: "all", Spec: fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{"xss"}, Point: fleet.Point{{"get_all"}}}},
+		fleet.BundleRule{
+			ID: "type", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{"sqli"},
+				Point: fleet.Point{{"post"}, {"json_doc"}},
+			},
+		},
+		fleet.BundleRule{
+			ID: "id", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleDisableRule, Rules: []string{"942100"},
+				Conditions: []fleet.RuleCondition{is("path[0]", "blog")},
+			},
+		},
+		fleet.BundleRule{
+			ID: "all", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{"xss"}, Point: fleet.Point{{"get_all"}},
+			},
+		},
 	)
 	json, query, path := fleet.Point{{"post"}, {"json_doc"}, {"hash", "a"}}, fleet.Point{{"get", "q"}}, fleet.Point{{"path"}}
 	for name, test := range map[string]struct {
@@ -125,7 +189,11 @@ func TestResult_Disabled(t *testing.T) {
 			t.Errorf("%s: Disabled = %t, want the opposite", name, got)
 		}
 	}
-	tenantSet := compile(t, fleet.BundleRule{ID: "d1", Spec: spec("x1", nil)}, fleet.BundleRule{ID: "d2", Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"d1"}, Point: fleet.Point{{"get", "text"}}}})
+	tenantSet := compile(t, fleet.BundleRule{ID: "d1", Spec: spec("x1", nil)}, fleet.BundleRule{
+		ID: "d2", Spec: fleet.RuleSpec{
+			Kind: fleet.RuleDisableRule, Rules: []string{"d1"}, Point: fleet.Point{{"get", "text"}},
+		},
+	})
 	for uri, want := range map[string]int{"/?text=x1": 0, "/?q=x1": 1} {
 		if got := tenantSet.Evaluate(parse(uri, ""), noon).Matches; len(got) != want {
 			t.Errorf("%s: unexpected matches %v", uri, got)
@@ -143,13 +211,21 @@ func TestEvaluate_VirtualPatch(t *testing.T) {
 		uri  string
 		want bool
 	}{
-		"parameter present":           {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?debug=", true},
-		"parameter absent":            {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?q=debug", false},
-		"pattern at a point":          {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=1a", true},
-		"pattern that does not match": {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=17", false},
-		"pattern anywhere":            {patch(fleet.RuleSpec{Pattern: `jndi:`}), "/a/jndi:x", true},
-		"location":                    {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/admin/x", true},
-		"another location":            {patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/shop", false},
+		"parameter present": {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?debug=", true},
+		"parameter absent":  {patch(fleet.RuleSpec{Point: fleet.Point{{"get", "debug"}}}), "/?q=debug", false},
+		"pattern at a point": {
+			patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=1a", true,
+		},
+		"pattern that does not match": {
+			patch(fleet.RuleSpec{Point: fleet.Point{{"get", "id"}}, Pattern: `\D`}), "/?id=17", false,
+		},
+		"pattern anywhere": {patch(fleet.RuleSpec{Pattern: `jndi:`}), "/a/jndi:x", true},
+		"location": {
+			patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/admin/x", true,
+		},
+		"another location": {
+			patch(fleet.RuleSpec{Conditions: []fleet.RuleCondition{is("uri", "/admin/**")}}), "/shop", false,
+		},
 	} {
 		got := compile(t, test.rule).Evaluate(parse(test.uri, ""), noon).Matches
 		if len(got) > 0 != test.want {
@@ -160,12 +236,20 @@ func TestEvaluate_VirtualPatch(t *testing.T) {
 			t.Errorf("%s: got %+v, want a virtual patch match", name, got[0])
 		}
 	}
-	typed := compile(t, patch(fleet.RuleSpec{AttackTypes: []fleet.AttackType{"sqli"}, Point: fleet.Point{{"get", "q"}}})).Evaluate(parse("/", ""), noon)
+	typed := compile(t,
+		patch(fleet.RuleSpec{
+			AttackTypes: []fleet.AttackType{"sqli"}, Point: fleet.Point{{"get", "q"}},
+		})).Evaluate(parse("/", ""), noon)
 	for _, test := range []struct {
 		kind  fleet.AttackType
 		point fleet.Point
 		want  bool
-	}{{"sqli", fleet.Point{{"get", "q"}}, true}, {"sqli", fleet.Point{{"get", "q"}, {"percent"}}, true}, {"xss", fleet.Point{{"get", "q"}}, false}, {"sqli", fleet.Point{{"get", "p"}}, false}} {
+	}{
+		{"sqli", fleet.Point{{"get", "q"}}, true},
+		{"sqli", fleet.Point{{"get", "q"}, {"percent"}}, true},
+		{"xss", fleet.Point{{"get", "q"}}, false},
+		{"sqli", fleet.Point{{"get", "p"}}, false},
+	} {
 		if _, _, ok := typed.Patched(test.kind, []fleet.Point{test.point}); ok != test.want {
 			t.Errorf("%s at %v: Patched = %t, want the opposite", test.kind, test.point, ok)
 		}
@@ -173,7 +257,13 @@ func TestEvaluate_VirtualPatch(t *testing.T) {
 }
 
 func TestLimits_DecoyValuesDoNotEvade(t *testing.T) {
-	set, err := rules.Compile([]fleet.BundleRule{{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: fleet.Point{{"get", "u"}}, RateLimit: &fleet.RateLimit{Requests: 1}}}})
+	set, err := rules.Compile([]fleet.BundleRule{
+		{
+			ID: "r", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleRateLimit, Point: fleet.Point{{"get", "u"}}, RateLimit: &fleet.RateLimit{Requests: 1},
+			},
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +272,8 @@ func TestLimits_DecoyValuesDoNotEvade(t *testing.T) {
 		for i := range n {
 			fmt.Fprintf(&query, "u=%s%d&", word, i)
 		}
-		return set.Limits(request.Parse(request.Input{URI: "/?" + query.String() + "u=victim"}, request.Limits{}), time.Time{})
+		return set.Limits(request.Parse(request.Input{URI: "/?" + query.String() + "u=victim"}, request.Limits{}),
+			time.Time{})
 	}
 	for n := range 10 {
 		first, second := limits("a", n), limits("b", n)
@@ -196,7 +287,12 @@ func TestMask_ConditionsAndExpiry(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	q := fleet.Point{{"get", "q"}}
 	set, err := rules.Compile([]fleet.BundleRule{
-		{ID: "m1", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: q, ExpiresAt: end, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "a"}}}},
+		{
+			ID: "m1", Spec: fleet.RuleSpec{
+				Kind: fleet.RuleSensitiveData, Point: q, ExpiresAt: end,
+				Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "a"}},
+			},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -220,7 +316,8 @@ func TestMask_ConditionsAndExpiry(t *testing.T) {
 	if got := none.Mask(end).Apply(parse("/?password=abcdef", "")).Path("/abcdef"); got != "/*" {
 		t.Errorf("without rules: got %q, want the default pack to apply", got)
 	}
-	if err := rules.Validate(fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: "a*"}); !errors.Is(err, fleet.ErrInvalid) {
+	if err := rules.Validate(fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: "a*"}); !errors.Is(err,
+		fleet.ErrInvalid) {
 		t.Errorf("pattern that matches the empty string: got %v, want ErrInvalid", err)
 	}
 }

@@ -192,7 +192,9 @@ func (s *Set) explainFindings(q ExplainInput, e *Explanation, facts *Facts) {
 		facts.Patched = facts.Patched || m.Patch
 		if id, _, ok := f.Patched(m.Type, []fleet.Point{m.Point}); ok && !m.Experimental {
 			facts.Patched = true
-			e.Matches = append(e.Matches, ExplainedMatch{Rule: id, Type: fleet.AttackVPatch, Point: request.PointString(m.Point), Patch: true})
+			e.Matches = append(e.Matches, ExplainedMatch{
+				Rule: id, Type: fleet.AttackVPatch, Point: request.PointString(m.Point), Patch: true,
+			})
 		}
 	}
 	for _, d := range f.disabled {
@@ -213,7 +215,10 @@ func (s *Set) explainFindings(q ExplainInput, e *Explanation, facts *Facts) {
 }
 
 func explainMatch(m Match) ExplainedMatch {
-	return ExplainedMatch{Rule: m.Rule, Type: m.Type, Point: request.PointString(m.Point), Payload: excerpt(m.Payload), Experimental: m.Experimental, Patch: m.Patch}
+	return ExplainedMatch{
+		Rule: m.Rule, Type: m.Type, Point: request.PointString(m.Point), Payload: excerpt(m.Payload),
+		Experimental: m.Experimental, Patch: m.Patch,
+	}
 }
 
 func explainPoints(r *request.Request) []ExplainedPoint {
@@ -242,7 +247,8 @@ func (s *Set) explainRules(q ExplainInput) []ExplainedRule {
 			}
 			matched := r.conditionMatches(c, q.Request)
 			x.Applies = x.Applies && matched
-			x.Conditions = append(x.Conditions, ExplainedCondition{RuleCondition: r.spec.Conditions[i], Matched: matched, Values: values})
+			x.Conditions = append(x.Conditions,
+				ExplainedCondition{RuleCondition: r.spec.Conditions[i], Matched: matched, Values: values})
 		}
 		out = append(out, x)
 	}
@@ -269,7 +275,8 @@ func Suppresses(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 		return nil, err
 	}
 	if spec.Kind != fleet.RuleDisableAttackType && spec.Kind != fleet.RuleDisableRule {
-		return nil, fleet.Invalid("kind", "a rule of kind %s suppresses no findings: use disable_attack_type or disable_rule", spec.Kind)
+		return nil, fleet.Invalid("kind",
+			"a rule of kind %s suppresses no findings: use disable_attack_type or disable_rule", spec.Kind)
 	}
 	var known []condition
 	for _, c := range r.conditions {
@@ -279,7 +286,8 @@ func Suppresses(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 	}
 	r.conditions = known
 	return func(e fleet.Event) bool {
-		named := slices.Contains(spec.AttackTypes, e.Type) || slices.ContainsFunc(e.Rules, func(m fleet.MatchedRule) bool { return slices.Contains(spec.Rules, m.ID) })
+		named := slices.Contains(spec.AttackTypes, e.Type) ||
+			slices.ContainsFunc(e.Rules, func(m fleet.MatchedRule) bool { return slices.Contains(spec.Rules, m.ID) })
 		if !named || len(r.point) > 0 && !pointCovers(r.point, e.Point) {
 			return false
 		}

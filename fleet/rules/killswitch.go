@@ -32,14 +32,18 @@ func (s *Set) WithKillSwitches(switches []fleet.BundleSwitch) (*Set, error) {
 		case fleet.KillRuleKind:
 			out.drop(fleet.RuleKind(k.Value))
 		case fleet.KillAttackType:
-			spec = fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackType(k.Value)}}
+			spec = fleet.RuleSpec{
+				Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackType(k.Value)},
+			}
 		case fleet.KillManagedRule:
 			spec = fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{k.Value}}
 		}
 		if spec.Kind == "" {
 			continue
 		}
-		r, err := compile(fleet.BundleRule{ID: fleet.RuleID("killswitch-" + fleet.KillSwitchID(k.Type, k.Value, k.Tenant)), Spec: spec})
+		r, err := compile(fleet.BundleRule{
+			ID: fleet.RuleID("killswitch-" + fleet.KillSwitchID(k.Type, k.Value, k.Tenant)), Spec: spec,
+		})
 		if err != nil {
 			return nil, err
 		}

@@ -237,7 +237,8 @@ func (h *haystack) valueHas(i int, needles [][]byte) bool {
 	if i > 0 {
 		start = h.ends[i-1] + 1
 	}
-	return len(needles) == 0 || slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(h.text[start:h.ends[i]], n) })
+	return len(needles) == 0 ||
+		slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(h.text[start:h.ends[i]], n) })
 }
 
 // maxPooled is the maximum capacity of a pooled buffer.

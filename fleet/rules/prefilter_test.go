@@ -20,8 +20,10 @@ import (
 
 func TestNeedles(t *testing.T) {
 	for pattern, want := range map[string][]string{
-		`(?i)union\s+select`: {"union"}, `union\s+select`: {"select"}, `(?:alpha|beta)+x`: {"alpha", "beta"}, `a?b*`: nil, `\d+`: nil,
-		`^/Admin/`: {"/admin/"}, `(foo){0,3}`: nil, `(foo){2,3}`: {"foo"}, `(?i)kiss`: {"i"}, `(?i)s`: nil, `x|`: nil, `[0-9]x|yy`: {"x", "yy"},
+		`(?i)union\s+select`: {"union"}, `union\s+select`: {"select"}, `(?:alpha|beta)+x`: {"alpha", "beta"},
+		`a?b*`: nil, `\d+`: nil,
+		`^/Admin/`: {"/admin/"}, `(foo){0,3}`: nil, `(foo){2,3}`: {"foo"}, `(?i)kiss`: {"i"}, `(?i)s`: nil, `x|`: nil,
+		`[0-9]x|yy`: {"x", "yy"},
 	} {
 		got, err := rules.Needles(pattern)
 		if err != nil {
@@ -36,7 +38,9 @@ func TestNeedles(t *testing.T) {
 // Every match must contain a needle. Otherwise the prefilter would let an attack pass.
 func TestPrefilter_NeverMissesAMatch(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	pieces := []string{"a", "K", "ſ", "union", "(?i)s", "é", "\\s", "[a-c]", ".", "x{2}", "\xff", "[^a-zK]", "\\W{2}", "(?s:.)", "\\b"}
+	pieces := []string{
+		"a", "K", "ſ", "union", "(?i)s", "é", "\\s", "[a-c]", ".", "x{2}", "\xff", "[^a-zK]", "\\W{2}", "(?s:.)", "\\b",
+	}
 	operators := []string{"", "", "", "*", "+", "?", "{1,2}", "|"}
 	texts := []string{"", "a", "A", "K", "K", "ſ", "s", "UNION", "union", "É", "xx", " ", "b", "\xff", "\uFFFD"}
 	pick := func(list []string) string { return list[random.IntN(len(list))] }
@@ -94,7 +98,8 @@ func TestPrefilter_NeverMissesAMatch(t *testing.T) {
 // The estimate must be close to the real program size.
 func TestProgramSize_EstimatesRealSize(t *testing.T) {
 	for _, pattern := range []string{
-		`a`, `(?i)union\s+select`, `[a-z]{900}`, `(a|bb|ccc){1,50}d?`, `((a{1,9}b){1,9}c){1,9}`, `(?:\w+\.)*\w+@[^\s]{2,}`, `^(/[^/]*)*$`, `x{0,30}y{3,}`,
+		`a`, `(?i)union\s+select`, `[a-z]{900}`, `(a|bb|ccc){1,50}d?`, `((a{1,9}b){1,9}c){1,9}`,
+		`(?:\w+\.)*\w+@[^\s]{2,}`, `^(/[^/]*)*$`, `x{0,30}y{3,}`,
 	} {
 		re, err := syntax.Parse(pattern, syntax.Perl)
 		if err != nil {
@@ -117,7 +122,8 @@ func TestEvaluate_IsolatesPanickingRule(t *testing.T) {
 	if len(f.Matches) != 1 || f.Matches[0].Rule != "good" {
 		t.Errorf("got matches %v, want only the good rule", f.Matches)
 	}
-	if len(f.Failures) != 1 || f.Failures[0].Rule != "bad" || strings.Contains(f.Failures[0].Err.Error(), "secret") || len(f.Failures[0].Stack) == 0 {
+	if len(f.Failures) != 1 || f.Failures[0].Rule != "bad" || strings.Contains(f.Failures[0].Err.Error(), "secret") ||
+		len(f.Failures[0].Stack) == 0 {
 		t.Errorf("got failures %v, want the bad rule with a stack and without the panic value", f.Failures)
 	}
 }
@@ -126,8 +132,10 @@ func TestEvaluate_IsolatesPanickingRule(t *testing.T) {
 func typicalRules() []fleet.BundleRule {
 	patterns := []string{
 		`(?i)union\s+select`, `(?i)<script[^>]*>`, `\$\{jndi:`, `(?i)/etc/(?:passwd|shadow)`, `(?i)(?:sleep|benchmark)\s*\(`,
-		`\.\./\.\./`, `(?i)xp_cmdshell`, `(?i)onerror\s*=`, `(?i)\bor\b\s+\d+=\d+`, `(?i)base64_decode\(`, `(?i)wp-login\.php`,
-		`(?i)eval\s*\(`, `\{\{.*\}\}`, `(?i)load_file\(`, `(?i)javascript:`, `(?i)select\s.+\sfrom\s`, `^[^@]+@evil\.example$`, `[^\w-]{40,}`, `(?i)acunetix|sqlmap|nikto`, `%00`,
+		`\.\./\.\./`, `(?i)xp_cmdshell`, `(?i)onerror\s*=`, `(?i)\bor\b\s+\d+=\d+`, `(?i)base64_decode\(`,
+		`(?i)wp-login\.php`,
+		`(?i)eval\s*\(`, `\{\{.*\}\}`, `(?i)load_file\(`, `(?i)javascript:`, `(?i)select\s.+\sfrom\s`,
+		`^[^@]+@evil\.example$`, `[^\w-]{40,}`, `(?i)acunetix|sqlmap|nikto`, `%00`,
 	}
 	var bundle []fleet.BundleRule
 	for i, p := range patterns {
@@ -149,12 +157,19 @@ func typicalRules() []fleet.BundleRule {
 func BenchmarkTwentyRules(b *testing.B) {
 	s := compile(b, typicalRules()...)
 	h := http.Header{
-		"User-Agent": {"Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36"},
-		"Accept":     {"text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,*/*;q=0.8"}, "Accept-Language": {"en-GB,en;q=0.7"},
+		"User-Agent": {
+			"Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36",
+		},
+		"Accept":          {"text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,*/*;q=0.8"},
+		"Accept-Language": {"en-GB,en;q=0.7"},
 		"Accept-Encoding": {"gzip, deflate, br, zstd"}, "Referer": {"https://shop.example.com/products?page=2&sort=price"},
-		"Cookie": {"session=0123456789abcdef0123456789abcdef; theme=dark; consent=all"}, "Sec-Fetch-Mode": {"navigate"}, "Sec-Fetch-Site": {"same-origin"},
+		"Cookie": {"session=0123456789abcdef0123456789abcdef; theme=dark; consent=all"}, "Sec-Fetch-Mode": {"navigate"},
+		"Sec-Fetch-Site": {"same-origin"},
 	}
-	r := request.Parse(request.Input{Method: "GET", Scheme: "https", Proto: "HTTP/2.0", Host: "shop.example.com", URI: "/api/products/list?q=kettle&page=3&sort=price", Header: h}, request.Limits{})
+	r := request.Parse(request.Input{
+		Method: "GET", Scheme: "https", Proto: "HTTP/2.0", Host: "shop.example.com",
+		URI: "/api/products/list?q=kettle&page=3&sort=price", Header: h,
+	}, request.Limits{})
 	b.ReportAllocs()
 	for b.Loop() {
 		if f := s.Evaluate(r, noon); len(f.Matches) > 0 {

@@ -76,8 +76,10 @@ func Validate(spec fleet.RuleSpec) error {
 		return err
 	}
 	for _, c := range spec.Conditions {
-		if c.Point == "uri" && (c.Type == fleet.MatchEqual || c.Type == fleet.MatchIEqual) && !strings.HasPrefix(c.Value, "/") {
-			return fleet.Invalid("conditions", "%q can never match because paths start with a slash: use %q", c.Value, "/"+c.Value)
+		if c.Point == "uri" && (c.Type == fleet.MatchEqual || c.Type == fleet.MatchIEqual) &&
+			!strings.HasPrefix(c.Value, "/") {
+			return fleet.Invalid("conditions", "%q can never match because paths start with a slash: use %q",
+				c.Value, "/"+c.Value)
 		}
 	}
 	return nil
@@ -103,7 +105,8 @@ func Admit(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundl
 
 func compileWithin(bundle []fleet.BundleRule, limit budget, known map[fleet.RuleID]*rule) (*Set, error) {
 	if len(bundle) > fleet.MaxRulesPerTenant {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "%d rules; the limit for one tenant is %d", len(bundle), fleet.MaxRulesPerTenant)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "%d rules; the limit for one tenant is %d", len(bundle),
+			fleet.MaxRulesPerTenant)
 	}
 	s := &Set{}
 	seen := make(map[fleet.RuleID]bool, len(bundle))
@@ -173,7 +176,10 @@ func compile(b fleet.BundleRule) (*rule, error) {
 	if err := (fleet.Rule{ID: b.ID, Tenant: "bundle", Spec: b.Spec}).Validate(); err != nil {
 		return nil, err
 	}
-	r := &rule{id: b.ID, spec: b.Spec, message: b.Spec.Comment, point: request.Canonical(b.Spec.Point), rank: rankOf(b.Spec.Conditions)}
+	r := &rule{
+		id: b.ID, spec: b.Spec, message: b.Spec.Comment, point: request.Canonical(b.Spec.Point),
+		rank: rankOf(b.Spec.Conditions),
+	}
 	if r.message == "" {
 		r.message = "rule " + string(b.ID)
 	}
@@ -254,7 +260,9 @@ func (b budget) check(limit budget) error {
 		{"page", "block pages", b.pages, limit.pages},
 	} {
 		if l.used > l.limit {
-			return fleet.NewError(fleet.ErrTooLarge, l.field, "with this rule the tenant has %d %s; the limit is %d: delete rules or shorten their expressions", l.used, l.name, l.limit)
+			return fleet.NewError(fleet.ErrTooLarge, l.field,
+				"with this rule the tenant has %d %s; the limit is %d: delete rules or shorten their expressions",
+				l.used, l.name, l.limit)
 		}
 	}
 	return nil
@@ -265,15 +273,17 @@ func parseRegexp(field, pattern string, cost *budget) (*syntax.Regexp, error) {
 	re, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
 		hint := ""
-		if bad := (*syntax.Error)(nil); errors.As(err, &bad) && (bad.Code == syntax.ErrInvalidPerlOp || bad.Code == syntax.ErrInvalidEscape) {
+		if bad := (*syntax.Error)(nil); errors.As(err, &bad) && (bad.Code == syntax.ErrInvalidPerlOp ||
+			bad.Code == syntax.ErrInvalidEscape) {
 			hint = "; RE2 does not support lookahead, lookbehind or backreferences"
 		}
 		return nil, fleet.Invalid(field, "%q is not an RE2 regular expression: %v%s", pattern, err, hint)
 	}
 	n := programSize(re)
 	if n > maxProgram {
-		return nil, fleet.NewError(fleet.ErrTooLarge, field, "the expression %.80q compiles to about %d instructions; the limit is %d: use smaller repeat counts, "+
-			"such as {1,20} instead of {1,1000}", pattern, n, maxProgram)
+		return nil, fleet.NewError(fleet.ErrTooLarge, field,
+			"the expression %.80q compiles to about %d instructions; the limit is %d: use smaller repeat counts, "+
+				"such as {1,20} instead of {1,1000}", pattern, n, maxProgram)
 	}
 	cost.expressions++
 	cost.program += n

@@ -22,11 +22,15 @@ func parse(uri, body string) *request.Request {
 	if body != "" {
 		h.Set("Content-Type", "application/json")
 	}
-	return request.Parse(request.Input{Method: "GET", Scheme: "https", Proto: "HTTP/1.1", Host: "Shop.Example.com", URI: uri, Header: h, Body: []byte(body)}, request.Limits{})
+	return request.Parse(request.Input{
+		Method: "GET", Scheme: "https", Proto: "HTTP/1.1", Host: "Shop.Example.com", URI: uri, Header: h, Body: []byte(body),
+	}, request.Limits{})
 }
 
 func spec(pattern string, point fleet.Point, conditions ...fleet.RuleCondition) fleet.RuleSpec {
-	return fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, Point: point, AttackType: fleet.AttackCustom, Conditions: conditions}
+	return fleet.RuleSpec{
+		Kind: fleet.RuleRegex, Pattern: pattern, Point: point, AttackType: fleet.AttackCustom, Conditions: conditions,
+	}
 }
 
 func evaluate(t *testing.T, s fleet.RuleSpec, r *request.Request) []rules.Match {
@@ -121,16 +125,23 @@ func TestValidate_Errors(t *testing.T) {
 	}{
 		"pattern that is not RE2": {spec(`(?=a)`, nil), "pattern", "`(?=`"},
 		"unknown point":           {spec("a", fleet.Point{{"body"}}), "point", `"body"`},
-		"an unknown condition":    {spec("a", nil, fleet.RuleCondition{Type: "equal", Point: "cookie"}), "conditions", "condition 1"},
-		"unknown condition type":  {spec("a", nil, fleet.RuleCondition{Type: "like", Point: "host"}), "conditions", `"like"`},
-		"bad condition regex":     {spec("a", nil, fleet.RuleCondition{Type: "regex", Point: "uri", Value: "("}), "conditions", "missing closing"},
-		"absent with a value":     {spec("a", nil, fleet.RuleCondition{Type: "absent", Point: "host", Value: "x"}), "conditions", "no value"},
-		"empty pattern":           {spec("", nil), "pattern", "0 bytes"},
-		"unknown attack type":     {fleet.RuleSpec{Kind: "regex", Pattern: "a", AttackType: "x"}, "attack_type", `"x"`},
+		"an unknown condition": {
+			spec("a", nil, fleet.RuleCondition{Type: "equal", Point: "cookie"}), "conditions", "condition 1",
+		},
+		"unknown condition type": {spec("a", nil, fleet.RuleCondition{Type: "like", Point: "host"}), "conditions", `"like"`},
+		"bad condition regex": {
+			spec("a", nil, fleet.RuleCondition{Type: "regex", Point: "uri", Value: "("}), "conditions", "missing closing",
+		},
+		"absent with a value": {
+			spec("a", nil, fleet.RuleCondition{Type: "absent", Point: "host", Value: "x"}), "conditions", "no value",
+		},
+		"empty pattern":       {spec("", nil), "pattern", "0 bytes"},
+		"unknown attack type": {fleet.RuleSpec{Kind: "regex", Pattern: "a", AttackType: "x"}, "attack_type", `"x"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := rules.Validate(test.spec)
-			if !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != test.field || !strings.Contains(err.Error(), test.want) {
+			if !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != test.field ||
+				!strings.Contains(err.Error(), test.want) {
 				t.Errorf("got %v (field %q), want field %q and %q", err, fleet.AsError(err).Field, test.field, test.want)
 			}
 			_, err = rules.Compile([]fleet.BundleRule{{ID: "good", Spec: spec("a", nil)}, {ID: "bad-one", Spec: test.spec}})
@@ -209,7 +220,9 @@ func TestValidate_RejectsUnmatchableURI(t *testing.T) {
 func TestRecompile_ReusesUnchangedRules(t *testing.T) {
 	bundle := func(patterns ...string) (list []fleet.BundleRule) {
 		for i, p := range patterns {
-			list = append(list, fleet.BundleRule{ID: fleet.RuleID(fmt.Sprint("r", i)), Spec: spec(p, fleet.Point{{"get", "q"}})})
+			list = append(list, fleet.BundleRule{
+				ID: fleet.RuleID(fmt.Sprint("r", i)), Spec: spec(p, fleet.Point{{"get", "q"}}),
+			})
 		}
 		return list
 	}
@@ -228,7 +241,8 @@ func TestRecompile_ReusesUnchangedRules(t *testing.T) {
 			t.Errorf("%s: matches before and after = %v, want %v", word, got, want)
 		}
 	}
-	full, incremental := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Recompile(first) })
+	full, incremental := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10,
+		func() { _, _ = before.Recompile(first) })
 	if incremental >= full {
 		t.Errorf("Recompile made %g allocations, want fewer than the %g of Compile", incremental, full)
 	}

@@ -12,17 +12,22 @@ import (
 
 // ignoredFlags are curl options without a value that do not affect the request.
 var ignoredFlags = []string{
-	"-k", "--insecure", "-s", "--silent", "-S", "--show-error", "-i", "--include", "-v", "--verbose", "-L", "--location", "-f", "--fail",
+	"-k", "--insecure", "-s", "--silent", "-S", "--show-error", "-i", "--include", "-v", "--verbose", "-L",
+	"--location", "-f", "--fail",
 	"-g", "--globoff", "--http1.1", "-N", "--no-buffer", "-#", "--progress-bar", "--path-as-is",
 }
 
 // ignoredOptions are curl options with a value that do not affect the request.
-var ignoredOptions = []string{"-o", "--output", "-m", "--max-time", "--connect-timeout", "--resolve", "--cacert", "-w", "--write-out", "--retry", "-x", "--proxy"}
+var ignoredOptions = []string{
+	"-o", "--output", "-m", "--max-time", "--connect-timeout", "--resolve", "--cacert", "-w", "--write-out", "--retry",
+	"-x", "--proxy",
+}
 
 // requestOptions maps the supported options that take a value to their short forms.
 var requestOptions = map[string]string{
-	"--request": "-X", "--header": "-H", "--data": "-d", "--data-raw": "", "--data-ascii": "", "--data-binary": "", "--data-urlencode": "",
-	"--user-agent": "-A", "--referer": "-e", "--cookie": "-b", "--user": "-u", "--url": "", "--json": "",
+	"--request": "-X", "--header": "-H", "--data": "-d", "--data-raw": "", "--data-ascii": "", "--data-binary": "",
+	"--data-urlencode": "",
+	"--user-agent":     "-A", "--referer": "-e", "--cookie": "-b", "--user": "-u", "--url": "", "--json": "",
 }
 
 // curlParser holds the state of parsing a curl command line.
@@ -50,7 +55,8 @@ func Curl(line string) (Request, error) {
 		return Request{}, err
 	}
 	if len(words) == 0 || words[0] != "curl" {
-		return Request{}, fleet.Invalid("curl", "expected a URL or a curl command line, such as curl 'https://shop.example.com/?id=1'")
+		return Request{}, fleet.Invalid("curl",
+			"expected a URL or a curl command line, such as curl 'https://shop.example.com/?id=1'")
 	}
 	c := curlParser{out: Request{Proto: "HTTP/1.1", Header: http.Header{"User-Agent": {"curl"}, "Accept": {"*/*"}}}}
 	for words = words[1:]; len(words) > 0; {
@@ -95,7 +101,8 @@ func (c *curlParser) consume(words []string) (rest []string, err error) {
 	}
 	long, known := longName(name)
 	if !known && !slices.Contains(ignoredOptions, name) {
-		return nil, fleet.Invalid("curl", "unsupported curl option %.40q: save the raw HTTP request to a file and pass it with --request", name)
+		return nil, fleet.Invalid("curl",
+			"unsupported curl option %.40q: save the raw HTTP request to a file and pass it with --request", name)
 	}
 	if !joined {
 		if len(rest) == 0 {
@@ -201,7 +208,9 @@ func (c *curlParser) add(option, value string) error {
 }
 
 func fileError(option, value string) error {
-	return fleet.Invalid("curl", "%s %.80q refers to a file: inline its content, or save the raw HTTP request to a file and pass it with --request", option, value)
+	return fleet.Invalid("curl",
+		"%s %.80q refers to a file: inline its content, or save the raw HTTP request to a file and pass it with --request",
+		option, value)
 }
 
 func (c *curlParser) request() (Request, error) {

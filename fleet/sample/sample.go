@@ -61,8 +61,10 @@ func (r *Request) Validate() error {
 		return fleet.Invalid("host", "the request has no host: add a Host header or specify the host")
 	case len(r.Body) > MaxBytes:
 		return fleet.NewError(fleet.ErrTooLarge, "body", "the body has %d bytes; the limit is %d", len(r.Body), MaxBytes)
-	case !strings.HasPrefix(r.URI, "/") && r.URI != "*" || strings.ContainsFunc(r.URI, func(c rune) bool { return c <= ' ' || c == 0x7f }):
-		return fleet.Invalid("uri", "invalid path %.80q: it must start with '/' and contain no spaces or control characters", r.URI)
+	case !strings.HasPrefix(r.URI, "/") && r.URI != "*" ||
+		strings.ContainsFunc(r.URI, func(c rune) bool { return c <= ' ' || c == 0x7f }):
+		return fleet.Invalid("uri",
+			"invalid path %.80q: it must start with '/' and contain no spaces or control characters", r.URI)
 	}
 	return nil
 }
@@ -72,7 +74,10 @@ func (r Request) Parse(bodyLimit int) *request.Request { return r.ParseFrom(neti
 
 // ParseFrom is like Parse but sets the client address.
 func (r Request) ParseFrom(client netip.Addr, bodyLimit int) *request.Request {
-	in := request.Input{Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body, ClientIP: client, Instance: r.Instance}
+	in := request.Input{
+		Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body,
+		ClientIP: client, Instance: r.Instance,
+	}
 	in.PreservePath = r.PreservePath
 	if in.Header == nil {
 		in.Header = http.Header{}
@@ -90,12 +95,15 @@ func Raw(b []byte) (Request, error) {
 		return Request{}, fleet.NewError(fleet.ErrTooLarge, "request", "the request has more than %d bytes", MaxBytes)
 	}
 	head, body := split(b)
-	r, err := http.ReadRequest(bufio.NewReader(io.MultiReader(bytes.NewReader(head), strings.NewReader("\r\n\r\n"), bytes.NewReader(body))))
+	r, err := http.ReadRequest(bufio.NewReader(io.MultiReader(bytes.NewReader(head), strings.NewReader("\r\n\r\n"),
+		bytes.NewReader(body))))
 	if err != nil {
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
 			err = errors.New("unexpected end of input")
 		}
-		return Request{}, fleet.Invalid("request", "invalid HTTP request: %v; expected a line such as GET /?q=x HTTP/1.1, then headers, an empty line and the body", err)
+		return Request{}, fleet.Invalid("request",
+			"invalid HTTP request: %v; expected a line such as GET /?q=x HTTP/1.1, then headers, an empty line and the body",
+			err)
 	}
 	out := Request{Method: r.Method, Scheme: "https", Proto: "HTTP/1.1", Host: r.Host, URI: r.RequestURI, Header: r.Header}
 	if r.ProtoMajor == 2 {
@@ -111,7 +119,9 @@ func Raw(b []byte) (Request, error) {
 		}
 	case r.ContentLength >= 0 && r.Header.Get("Content-Length") != "":
 		if int64(len(body)) < r.ContentLength {
-			return Request{}, fleet.Invalid("request", "the body has %d bytes but Content-Length is %d: remove the header to use the rest of the file as the body", len(body), r.ContentLength)
+			return Request{}, fleet.Invalid("request",
+				"the body has %d bytes but Content-Length is %d: remove the header to use the rest of the file as the body",
+				len(body), r.ContentLength)
 		}
 		out.Body = body[:r.ContentLength]
 	default:

@@ -82,18 +82,24 @@ func (e Envelope) Digest() string {
 func (e Envelope) validate() error {
 	switch {
 	case e.Format != Format:
-		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot has format %d, but this version supports %d: use the version that wrote it, %.40q", e.Format, Format, e.Software)
+		return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"the snapshot has format %d, but this version supports %d: use the version that wrote it, %.40q", e.Format,
+			Format, e.Software)
 	case e.SHA256 != e.Digest():
-		return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's envelope is corrupt: its checksum does not match; use another snapshot")
+		return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"the snapshot's envelope is corrupt: its checksum does not match; use another snapshot")
 	case e.Bytes < 0 || e.Bytes > MaxContent:
-		return fleet.NewError(fleet.ErrTooLarge, "snapshot", "the snapshot declares %d bytes of content; the limit is %d", e.Bytes, int64(MaxContent))
+		return fleet.NewError(fleet.ErrTooLarge, "snapshot",
+			"the snapshot declares %d bytes of content; the limit is %d", e.Bytes, int64(MaxContent))
 	}
 	return errors.Join(fleet.ValidateID("cluster", e.Cluster), fleet.ValidateID("member", e.Member))
 }
 
 // Write writes a snapshot with the metadata in e and returns the completed envelope. It calls content twice, once to
 // hash and once to write, and both calls must produce the same bytes. seal encrypts the envelope's checksum.
-func Write(w io.Writer, e Envelope, seal func(digest string) (fleet.Sealed, error), content func(io.Writer) error) (Envelope, error) {
+func Write(
+	w io.Writer, e Envelope, seal func(digest string) (fleet.Sealed, error), content func(io.Writer) error,
+) (Envelope, error) {
 	sum := newHashWriter(io.Discard)
 	if err := content(sum); err != nil {
 		return e, fmt.Errorf("write snapshot: %w", err)
@@ -132,11 +138,13 @@ func Open(r io.Reader) (Envelope, io.Reader, error) {
 	in := bufio.NewReaderSize(r, maxEnvelope)
 	line, err := in.ReadSlice('\n')
 	if err != nil {
-		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "not a snapshot: the envelope is missing; create one with 'fleetctl cluster snapshot save'")
+		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"not a snapshot: the envelope is missing; create one with 'fleetctl cluster snapshot save'")
 	}
 	// Allow unknown fields so that a newer format is reported as such.
 	if err := json.Unmarshal(line, &e); err != nil || e.Format == 0 {
-		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot", "not a snapshot, or its envelope is corrupt: create one with 'fleetctl cluster snapshot save'")
+		return e, nil, fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"not a snapshot, or its envelope is corrupt: create one with 'fleetctl cluster snapshot save'")
 	}
 	if err := e.validate(); err != nil {
 		return e, nil, err
@@ -160,7 +168,8 @@ func Verify(r io.Reader) (Envelope, error) {
 }
 
 func corruptError(err error) error {
-	return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot is corrupt or truncated (%v): use another snapshot", err)
+	return fleet.NewError(fleet.ErrCorrupt, "snapshot",
+		"the snapshot is corrupt or truncated (%v): use another snapshot", err)
 }
 
 // reader verifies the content against the envelope while it is read.
@@ -177,12 +186,14 @@ func (r *reader) Read(p []byte) (int, error) {
 		return 0, sumErr
 	}
 	if r.sum.n > r.envelope.Bytes {
-		return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot contains more than the %d bytes that its envelope declares", r.envelope.Bytes)
+		return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot",
+			"the snapshot contains more than the %d bytes that its envelope declares", r.envelope.Bytes)
 	}
 	switch {
 	case errors.Is(err, io.EOF):
 		if r.sum.digest() != r.envelope.StateHash {
-			return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's content does not match the hash in its envelope: use another snapshot")
+			return 0, fleet.NewError(fleet.ErrCorrupt, "snapshot",
+				"the snapshot's content does not match the hash in its envelope: use another snapshot")
 		}
 		return n, io.EOF
 	case err != nil:

@@ -32,7 +32,8 @@ func writeSnapshot(t *testing.T) ([]byte, snapshot.Envelope) {
 	t.Helper()
 	var b bytes.Buffer
 	e, err := snapshot.Write(&b, snapshot.Envelope{
-		Cluster: "c1", Incarnation: 3, Index: 77, Term: 4, Time: time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC), Member: "m1", Software: "test",
+		Cluster: "c1", Incarnation: 3, Index: 77, Term: 4, Time: time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC),
+		Member: "m1", Software: "test",
 	}, seal, func(w io.Writer) error {
 		for line := range strings.Lines(content) { // write in fragments, like the state encoder
 			for part := range strings.SplitSeq(line, ":") {
@@ -118,7 +119,8 @@ func TestVerify_RejectsOversizedContent(t *testing.T) {
 	if !errors.Is(err, fleet.ErrCorrupt) {
 		t.Fatalf("Write with changing content: got %v, want ErrCorrupt", err)
 	}
-	if _, err := snapshot.Verify(&b); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("more than the %d bytes", len(content))) {
+	if _, err := snapshot.Verify(&b); err == nil ||
+		!strings.Contains(err.Error(), fmt.Sprintf("more than the %d bytes", len(content))) {
 		t.Errorf("Verify: got %v, want a size error", err)
 	}
 }

@@ -34,10 +34,13 @@ func (e *Env) Seed(ctx context.Context, m *localfleet.Member, fill func(*state.S
 	}
 	store := state.New()
 	node, err := consensus.Open(consensus.Options{ //nolint:contextcheck // the Raft node outlives the context
-		Dir: filepath.Join(m.Data(), "raft"), Member: m.ID, Bind: m.Raft(), FSM: fsm.New(store), Telemetry: observability.Discard(),
+		Dir: filepath.Join(m.Data(), "raft"), Member: m.ID, Bind: m.Raft(), FSM: fsm.New(store),
+		Telemetry:    observability.Discard(),
 		TrailingLogs: 1, // force joining members to install the snapshot, because the log lacks the seeded state
-		ServerTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, MinVersion: tls.VersionTLS13},
-		ClientTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13},
+		ServerTLS: &tls.Config{
+			Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, MinVersion: tls.VersionTLS13,
+		},
+		ClientTLS: &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13},
 	})
 	if err != nil {
 		return fmt.Errorf("open Raft log of %s: %w", m.ID, err)

@@ -47,14 +47,17 @@ func raiseFileLimit(n int) error {
 		return nil
 	}
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: want, Max: max(want, l.Max)}); err != nil {
-		return fleet.Invalid("nodes", "the nodes need %d open files but the limit is %d: raise it with ulimit -n or use fewer nodes", n, l.Max)
+		return fleet.Invalid("nodes",
+			"the nodes need %d open files but the limit is %d: raise it with ulimit -n or use fewer nodes", n, l.Max)
 	}
 	return nil
 }
 
 // Simulate enrolls n simulated nodes whose state is on tmpfs. The caller must run their sessions. If configure is not
 // nil, it adjusts each session's options.
-func (e *Env) Simulate(ctx context.Context, c *localfleet.Members, n int, configure func(*session.Options)) ([]*Simulated, error) {
+func (e *Env) Simulate(
+	ctx context.Context, c *localfleet.Members, n int, configure func(*session.Options),
+) ([]*Simulated, error) {
 	cl, err := c.Client()
 	if err != nil {
 		return nil, err
@@ -79,7 +82,9 @@ func (e *Env) Simulate(ctx context.Context, c *localfleet.Members, n int, config
 	return out, g.Wait()
 }
 
-func simulate(ctx context.Context, cl *client.Client, heartbeat time.Duration, dir string, i int, configure func(*session.Options)) (*Simulated, error) {
+func simulate(
+	ctx context.Context, cl *client.Client, heartbeat time.Duration, dir string, i int, configure func(*session.Options),
+) (*Simulated, error) {
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		return nil, err
@@ -113,15 +118,18 @@ func simulate(ctx context.Context, cl *client.Client, heartbeat time.Duration, d
 	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, ManifestKeys: id.ManifestKeys}
 	trust, tel := id.Trust, observability.Discard()
 	store, err := state.Open(state.Options{ //nolint:contextcheck // counters live as long as the node
-		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, ManifestKeys: id.ManifestKeys,
+		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster,
+		Incarnation: trust.Incarnation, ManifestKeys: id.ManifestKeys,
 		RecoveryKey: trust.RecoveryKey, HPKEPrivate: id.HPKE, Certificates: s.Table, Telemetry: tel,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open state: %w", err)
 	}
 	o := session.Options{
-		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
-		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Rejected, Serving: func() bool { return false }, Telemetry: tel,
+		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"),
+		Members: trust.Members,
+		Source:  id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Rejected,
+		Serving: func() bool { return false }, Telemetry: tel,
 		HeartbeatInterval: heartbeat,
 	}
 	if configure != nil {

@@ -24,7 +24,9 @@ type Switch struct {
 var (
 	logLine = regexp.MustCompile(`^time=(\S+) level=\S+ msg=(?:"([^"]*)"|(\S+)) service=edgesupervisor (.*)`)
 	// settled lists the supervisor states that end a switch.
-	settled = []fleet.SupervisorState{fleet.SupervisorCommitted, fleet.SupervisorReverted, fleet.SupervisorRejected, fleet.SupervisorStaged}
+	settled = []fleet.SupervisorState{
+		fleet.SupervisorCommitted, fleet.SupervisorReverted, fleet.SupervisorRejected, fleet.SupervisorStaged,
+	}
 )
 
 // Switches returns all switches since the node first started, oldest first. Restarts after a crash are not switches.
@@ -61,7 +63,9 @@ func parseSwitches(id fleet.NodeID, log string) (out []Switch, err error) {
 		case msg == "worker started" && !pending.Assigned.IsZero() && has("release="+pending.Release):
 			out = append(out, pending)
 		case msg == "release committed", msg == "rolling back to the previous release",
-			msg == "release state changed" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
+			msg == "release state changed" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool {
+				return has("state=" + string(s))
+			}):
 			for i := first; i < len(out); i++ {
 				if out[i].Done.IsZero() {
 					out[i].Done = at

@@ -53,7 +53,9 @@ func Scrape(ctx context.Context, admin string, each func(name, labels string, v 
 // TakeProfiles collects CPU profiles of members and nodes for duration d, if Options.Profile is set. name identifies
 // the load. Without nodes, it also profiles this process, which hosts the simulated nodes. The returned function waits
 // for the profiles.
-func (e *Env) TakeProfiles(ctx context.Context, name string, d time.Duration, members []*localfleet.Member, nodes []*localfleet.Node) (wait func() error) {
+func (e *Env) TakeProfiles(
+	ctx context.Context, name string, d time.Duration, members []*localfleet.Member, nodes []*localfleet.Node,
+) (wait func() error) {
 	if e.Profile == "" {
 		return func() error { return nil }
 	}
@@ -98,7 +100,8 @@ func (e *Env) profileFile(name string) (*os.File, error) {
 }
 
 func (e *Env) takeProfile(ctx context.Context, admin, name string, d time.Duration) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/debug/pprof/profile?seconds=%d", admin, max(int(d.Seconds()), 1)), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		fmt.Sprintf("%s/debug/pprof/profile?seconds=%d", admin, max(int(d.Seconds()), 1)), http.NoBody)
 	if err != nil {
 		return err
 	}

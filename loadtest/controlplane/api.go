@@ -101,7 +101,8 @@ func (w *rawClient) prepare(ctx context.Context) error {
 
 func (w *rawClient) create(ctx context.Context, n, i int) error {
 	return localfleet.Until(ctx, prepareTimeout, 100*time.Millisecond, func(ctx context.Context) error {
-		err := w.do(ctx, n, w.cluster.All[0], http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":"load"}`, tenant(i)))
+		err := w.do(ctx, n, w.cluster.All[0], http.MethodPost, "/v1/tenants",
+			fmt.Sprintf(`{"id":%q,"name":"load"}`, tenant(i)))
 		if errors.Is(err, fleet.ErrConflict) {
 			return nil // an earlier attempt succeeded
 		}
@@ -173,7 +174,8 @@ func (r *run) api(ctx context.Context, w *rawClient) error {
 		if err := waitProfiles(); err != nil {
 			return err
 		}
-		r.rep.Add(l.name, out.Rate(), l.unit, fractionOf(l.etcd, 0.5), latencies(out)+"; "+versus(out.Rate(), l.etcd)+stretchGoal(out.Rate(), l.etcd))
+		r.rep.Add(l.name, out.Rate(), l.unit, fractionOf(l.etcd, 0.5),
+			latencies(out)+"; "+versus(out.Rate(), l.etcd)+stretchGoal(out.Rate(), l.etcd))
 		if out.Errors > 0 {
 			r.rep.Add(l.name+" failed", float64(out.Errors), "requests", report.AtMost(0), out.FirstError.Error())
 		}

@@ -25,13 +25,17 @@ func (r *run) bare(ctx context.Context) error {
 		return err
 	}
 	r.env.Logf("bare log: applies")
-	resp, err := ps[0].call(ctx, log.Request{Op: log.OpLoad, Workers: workers, Bytes: valueBytes, Warm: r.warm(), For: r.measured()})
+	resp, err := ps[0].call(ctx, log.Request{
+		Op: log.OpLoad, Workers: workers, Bytes: valueBytes, Warm: r.warm(), For: r.measured(),
+	})
 	if err != nil {
 		return err
 	}
 	out := bench.Outcome{Count: resp.Count, Errors: resp.Errors, Seconds: resp.Seconds}
-	note := fmt.Sprintf("consensus.Node.Apply, %d workers inside the leader's process, %d B, 3 processes; p50 %.1f ms, p99 %.1f ms, max %.1f ms; %s",
-		workers, valueBytes, bench.Millis(resp.P50), bench.Millis(resp.P99), bench.Millis(resp.Max), versus(out.Rate(), r.etcdWrites))
+	note := fmt.Sprintf("consensus.Node.Apply, %d workers inside the leader's process, %d B, 3 processes; p50 %.1f "+
+		"ms, p99 %.1f ms, max %.1f ms; %s",
+		workers, valueBytes, bench.Millis(resp.P50), bench.Millis(resp.P99), bench.Millis(resp.Max),
+		versus(out.Rate(), r.etcdWrites))
 	if resp.Errors > 0 {
 		note += fmt.Sprintf("; %d errors (%s)", resp.Errors, resp.Error)
 	}
@@ -84,7 +88,9 @@ func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 		return nil, err
 	}
 	for i, h := range hosts[1:] {
-		if _, err := ps[0].call(ctx, log.Request{Op: log.OpAdd, Member: fmt.Sprintf("b%d", i+2), Address: net.JoinHostPort(h, "8441")}); err != nil {
+		if _, err := ps[0].call(ctx, log.Request{
+			Op: log.OpAdd, Member: fmt.Sprintf("b%d", i+2), Address: net.JoinHostPort(h, "8441"),
+		}); err != nil {
 			return nil, err
 		}
 	}

@@ -32,7 +32,8 @@ const etcdStartTimeout = 30 * time.Second
 func (r *run) etcd(ctx context.Context) error {
 	path, err := exec.LookPath("etcd")
 	if err != nil {
-		r.rep.Fail(checkEtcd, "", "etcd is required for comparison but is not installed: apt-get install etcd-server etcd-client")
+		r.rep.Fail(checkEtcd, "",
+			"etcd is required for comparison but is not installed: apt-get install etcd-server etcd-client")
 		return nil
 	}
 	bench, err := r.env.Binary("etcdbench")
@@ -105,9 +106,11 @@ func (r *run) startEtcd(ctx context.Context, path string) (*etcdCluster, error) 
 			"--name", name, "--data-dir", filepath.Join(r.env.Dir, "etcd", name),
 			"--listen-client-urls", c.clients[i], "--advertise-client-urls", c.clients[i],
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-			"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", "new", "--initial-cluster-token", "loadtest",
+			"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", "new",
+			"--initial-cluster-token", "loadtest",
 			"--cert-file", c.certs.Cert, "--key-file", c.certs.Key, "--trusted-ca-file", c.certs.CA, "--client-cert-auth",
-			"--peer-cert-file", c.certs.Cert, "--peer-key-file", c.certs.Key, "--peer-trusted-ca-file", c.certs.CA, "--peer-client-cert-auth",
+			"--peer-cert-file", c.certs.Cert, "--peer-key-file", c.certs.Key, "--peer-trusted-ca-file", c.certs.CA,
+			"--peer-client-cert-auth",
 			"--logger", "zap", "--log-level", "error",
 		}, Env: []string{"ETCD_UNSUPPORTED_ARCH="}})
 		if err != nil {
@@ -173,8 +176,10 @@ func (o etcdOutcome) String() string {
 }
 
 func (c *etcdCluster) bench(ctx context.Context, r *run, path, op string) (o etcdOutcome, err error) {
-	out, err := r.env.RunTool(ctx, "etcdbench-"+op, path, "-endpoints", strings.Join(c.clients, ","), "-ca", c.certs.CA, "-cert", c.certs.Cert, "-key", c.certs.Key,
-		"-op", op, "-clients", strconv.Itoa(workers), "-keys", strconv.Itoa(objects), "-bytes", strconv.Itoa(valueBytes), "-warm", r.warm().String(), "-for", r.measured().String())
+	out, err := r.env.RunTool(ctx, "etcdbench-"+op, path, "-endpoints", strings.Join(c.clients, ","), "-ca", c.certs.CA,
+		"-cert", c.certs.Cert, "-key", c.certs.Key,
+		"-op", op, "-clients", strconv.Itoa(workers), "-keys", strconv.Itoa(objects), "-bytes",
+		strconv.Itoa(valueBytes), "-warm", r.warm().String(), "-for", r.measured().String())
 	if err != nil {
 		return o, err
 	}
@@ -196,7 +201,9 @@ func (c *etcdCluster) status(ctx context.Context, url string) (st etcdStatus, er
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
-	tr := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}}
+	tr := &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12},
+	}
 	defer tr.CloseIdleConnections()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v3/maintenance/status", strings.NewReader("{}"))
 	if err != nil {

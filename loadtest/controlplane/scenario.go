@@ -93,7 +93,8 @@ func versus(rate, etcd float64) string {
 
 // latencies formats the latency quantiles and errors of a load.
 func latencies(o bench.Outcome) string {
-	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", bench.Millis(o.Latencies.Quantile(0.5)), bench.Millis(o.Latencies.Quantile(0.99)), bench.Millis(o.Latencies.Max()))
+	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", bench.Millis(o.Latencies.Quantile(0.5)),
+		bench.Millis(o.Latencies.Quantile(0.99)), bench.Millis(o.Latencies.Max()))
 	if o.Errors > 0 {
 		s += fmt.Sprintf(", %d errors (%v)", o.Errors, o.FirstError)
 	}

@@ -32,7 +32,8 @@ func (r *run) state(ctx context.Context) error {
 	if err := c.All[0].Start(ctx); err != nil {
 		return err
 	}
-	r.rep.Add("restore of the state", time.Since(start).Seconds(), "s", report.AtMost(30), fmt.Sprintf("%d objects; from process start to ready", n))
+	r.rep.Add("restore of the state", time.Since(start).Seconds(), "s", report.AtMost(30),
+		fmt.Sprintf("%d objects; from process start to ready", n))
 	if r.env.Short || r.env.Smoke {
 		return c.Stop(ctx) // snapshots are too infrequent for a short run
 	}
@@ -54,7 +55,8 @@ func (r *run) state(ctx context.Context) error {
 	if err := checkSeeded(ctx, c); err != nil {
 		return err
 	}
-	r.rep.Add("two members receive the state", time.Since(start).Seconds(), "s", report.Bound{}, "from join to voter, sequentially, over the network")
+	r.rep.Add("two members receive the state", time.Since(start).Seconds(), "s", report.Bound{},
+		"from join to voter, sequentially, over the network")
 	if err := r.snapshots(ctx, c); err != nil {
 		return err
 	}
@@ -68,7 +70,8 @@ func checkSeeded(ctx context.Context, c *localfleet.Members) error {
 		return err
 	}
 	for _, m := range c.All {
-		if err := w.do(ctx, 0, m, http.MethodGet, "/v1/tenants/"+tenant(0)+"/hosts/"+string(seedHost(0))+"?consistency=stale", ""); err != nil {
+		if err := w.do(ctx, 0, m, http.MethodGet,
+			"/v1/tenants/"+tenant(0)+"/hosts/"+string(seedHost(0))+"?consistency=stale", ""); err != nil {
 			return fmt.Errorf("member %s is missing the seeded state: %w", m.ID, err)
 		}
 	}
@@ -90,7 +93,10 @@ func fill(store *state.Store, n int) {
 	now := time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC)
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
 	for i := range seedTenants {
-		tx.PutTenant(fleet.Tenant{ID: fleet.TenantID(tenant(i)), Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta})
+		tx.PutTenant(fleet.Tenant{
+			ID:   fleet.TenantID(tenant(i)),
+			Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta,
+		})
 	}
 	for i := range (n - seedTenants) / 3 {
 		owner, name := fleet.TenantID(tenant(i)), seedHost(i)
@@ -98,7 +104,10 @@ func fill(store *state.Store, n int) {
 		spec := fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}}}
 		tx.PutHost(fleet.Host{Name: name, Tenant: owner, Spec: spec, Desired: fleet.HostDesired{Label: label}, Meta: meta})
 		tx.PutLabel(fleet.Label{Label: label, Host: name})
-		tx.PutRule(fleet.Rule{ID: fleet.RuleID(fmt.Sprintf("r-%011d", i)), Tenant: owner, Meta: meta, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "union.+select", AttackType: fleet.AttackCustom}})
+		tx.PutRule(fleet.Rule{
+			ID: fleet.RuleID(fmt.Sprintf("r-%011d", i)), Tenant: owner, Meta: meta,
+			Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "union.+select", AttackType: fleet.AttackCustom},
+		})
 	}
 	tx.Commit()
 }
@@ -215,7 +224,8 @@ func (r *run) compare(name string, writes []span, seen snapshotTimes) {
 	in.Sorted()
 	out.Sorted()
 	format := func(s bench.Samples) string {
-		return fmt.Sprintf("%d writes, p50 %.1f ms, p99 %.1f ms, worst %.1f ms", len(s), bench.Millis(s.Quantile(0.5)), bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
+		return fmt.Sprintf("%d writes, p50 %.1f ms, p99 %.1f ms, worst %.1f ms", len(s), bench.Millis(s.Quantile(0.5)),
+			bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
 	}
 	r.rep.Add(name, max(0, bench.Millis(in.Max()-out.Max())), "ms", report.AtMost(50),
 		fmt.Sprintf("worst write during the leader's snapshot (%.1f s: %s) minus the worst write in an equal time "+
@@ -279,7 +289,9 @@ func watchSnapshots(ctx context.Context, all []*localfleet.Member, leader *local
 		}
 		select {
 		case <-ctx.Done():
-			return w, fmt.Errorf("no leader snapshot with an equal quiet period within %s: %d snapshots taken, %s without a snapshot", snapshotTimeout, w.taken, total(w.quiet))
+			return w, fmt.Errorf(
+				"no leader snapshot with an equal quiet period within %s: %d snapshots taken, %s without a snapshot",
+				snapshotTimeout, w.taken, total(w.quiet))
 		case <-tick.C:
 		}
 	}

@@ -62,7 +62,9 @@ func (r *run) transfer(ctx context.Context, w *rawClient) error {
 		return nil
 	}
 	gaps.Sorted()
-	note := fmt.Sprintf("longest gap between acknowledged writes around a transfer; %d transfers, %d clients writing through all members", rounds, transferClients)
+	note := fmt.Sprintf(
+		"longest gap between acknowledged writes around a transfer; %d transfers, %d clients writing through all members",
+		rounds, transferClients)
 	r.rep.Add("planned transfer median", bench.Millis(gaps.Quantile(0.5)), "ms", report.AtMost(50), note)
 	r.rep.Add("planned transfer worst", bench.Millis(gaps.Max()), "ms", report.AtMost(250), note)
 	note = fmt.Sprintf("of %d writes, without retries", len(acks.times)+acks.errors)

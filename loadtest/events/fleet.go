@@ -30,7 +30,9 @@ func (r *run) fleet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "node"), Node: "s0", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt})
+	s, err := spool.Open(spool.Options{
+		Dir: filepath.Join(r.env.Dir, "node"), Node: "s0", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt,
+	})
 	if err != nil {
 		return err
 	}
@@ -51,7 +53,9 @@ func (r *run) fleet(ctx context.Context) error {
 func (r *run) deliver(ctx context.Context, c *localfleet.Members, s *spool.Spool) error {
 	stored := func() uint64 { _, n, _, _ := totals(s); return n }
 	s.Append(hit(0, time.Now().UTC()))
-	if err := localfleet.Until(ctx, drainTimeout, 10*time.Millisecond, func(context.Context) error { return checkStored(stored(), 1) }); err != nil {
+	if err := localfleet.Until(ctx, drainTimeout, 10*time.Millisecond, func(context.Context) error {
+		return checkStored(stored(), 1)
+	}); err != nil {
 		return err
 	}
 	loading, stop := context.WithTimeout(ctx, r.measured())
@@ -61,7 +65,9 @@ func (r *run) deliver(ctx context.Context, c *localfleet.Members, s *spool.Spool
 	sent := feed(loading, s, maxUnstored) + 1
 	majorityRate := float64(stored()) / time.Since(start).Seconds()
 	// The slowest member determines the rate, so wait until all members have all events.
-	if err := localfleet.Until(ctx, drainTimeout, 100*time.Millisecond, func(ctx context.Context) error { return checkLedgers(ctx, c, sent) }); err != nil {
+	if err := localfleet.Until(ctx, drainTimeout, 100*time.Millisecond, func(ctx context.Context) error {
+		return checkLedgers(ctx, c, sent)
+	}); err != nil {
 		r.rep.Fail("events from a node to three members", "/s", err.Error())
 		return nil
 	}
@@ -70,7 +76,8 @@ func (r *run) deliver(ctx context.Context, c *localfleet.Members, s *spool.Spool
 		return err
 	}
 	r.rep.Add("events from a node to three members", rate, "/s", report.AtLeast(3_000),
-		fmt.Sprintf("until every member has all %d in a balanced ledger; a majority acknowledged %.0f/s during the load", sent, majorityRate))
+		fmt.Sprintf("until every member has all %d in a balanced ledger; a majority acknowledged %.0f/s during the load",
+			sent, majorityRate))
 	return nil
 }
 
@@ -96,7 +103,8 @@ func checkLedgers(ctx context.Context, c *localfleet.Members, want uint64) error
 		for _, a := range accounts {
 			n += a.Stored
 			if !a.Balanced {
-				return fleet.NewError(fleet.ErrUnavailable, "events", "ledger of member %s: tenant %s %s", m.ID, a.Tenant, a.Explanation)
+				return fleet.NewError(fleet.ErrUnavailable, "events", "ledger of member %s: tenant %s %s", m.ID,
+					a.Tenant, a.Explanation)
 			}
 		}
 		if err := checkStored(n, want); err != nil {

@@ -41,8 +41,9 @@ func (r *run) query(ctx context.Context) error {
 		tenant := hit(i, time.Now()).Tenant
 		host := hit(i, time.Now()).Host
 		for name, q := range map[string]events.Query{
-			"by tenant": {Tenant: tenant}, "by host": {Tenant: tenant, Host: host}, "by type": {Tenant: tenant, Type: fleet.AttackScanner},
-			"by day": {Tenant: tenant, Until: time.Now().Add(-time.Duration(i%days) * 24 * time.Hour)}, "all tenants": {},
+			"by tenant": {Tenant: tenant}, "by host": {Tenant: tenant, Host: host},
+			"by type": {Tenant: tenant, Type: fleet.AttackScanner},
+			"by day":  {Tenant: tenant, Until: time.Now().Add(-time.Duration(i%days) * 24 * time.Hour)}, "all tenants": {},
 		} {
 			for range 3 { // three consecutive pages
 				start := time.Now()
@@ -62,8 +63,10 @@ func (r *run) query(ctx context.Context) error {
 		}
 	}
 	latencies = latencies.Sorted()
-	r.rep.Add(fmt.Sprintf("page query over %d events: p99", total), bench.Millis(latencies.Quantile(0.99)), "ms", report.AtMost(20),
-		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and unfiltered; p50 %.1f ms, max %.1f ms (%s)", len(latencies), events.DefaultLimit, bench.Millis(latencies.Quantile(0.5)), bench.Millis(worst), slowest))
+	r.rep.Add(fmt.Sprintf("page query over %d events: p99", total), bench.Millis(latencies.Quantile(0.99)), "ms",
+		report.AtMost(20),
+		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and unfiltered; p50 %.1f ms, max %.1f ms (%s)",
+			len(latencies), events.DefaultLimit, bench.Millis(latencies.Quantile(0.5)), bench.Millis(worst), slowest))
 	return s.Close()
 }
 
@@ -79,7 +82,8 @@ func generate(ctx context.Context, dir string, perDay int) error {
 	for n := 0; n < perDay; n += batch {
 		var evs []fleet.Event
 		for i := n; i < min(n+batch, perDay); i++ {
-			evs = append(evs, numbered(hit(i, day.Add(time.Duration(i)*(24*time.Hour/time.Duration(perDay)))), "n1", "b-"+date, uint64(i)+1))
+			evs = append(evs, numbered(hit(i, day.Add(time.Duration(i)*(24*time.Hour/time.Duration(perDay)))), "n1",
+				"b-"+date, uint64(i)+1))
 		}
 		if err := s.Put(ctx, evs); err != nil {
 			return errors.Join(err, s.Close())
@@ -127,7 +131,8 @@ func shiftDay(ctx context.Context, path, from, to string, offset time.Duration) 
 	defer func() { _ = db.Close() }()
 	for _, s := range []string{
 		"DROP INDEX events_tenant", "DROP INDEX events_time", "DROP INDEX events_host", "DROP INDEX events_type",
-		"UPDATE events SET id = replace(id, 'FROM', 'TO'), time = time - BACK, body = CAST(replace(CAST(body AS TEXT), 'FROM', 'TO') AS BLOB)",
+		"UPDATE events SET id = replace(id, 'FROM', 'TO'), time = time - BACK, body = CAST(replace(CAST(body AS " +
+			"TEXT), 'FROM', 'TO') AS BLOB)",
 	} {
 		s = strings.NewReplacer("FROM", from, "TO", to, "BACK", fmt.Sprint(offset.Nanoseconds())).Replace(s)
 		if _, err := db.ExecContext(ctx, s); err != nil {

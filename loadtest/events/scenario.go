@@ -59,20 +59,26 @@ const (
 )
 
 // kinds are the attack types, assigned round-robin.
-var kinds = []fleet.AttackType{fleet.AttackSQLi, fleet.AttackXSS, fleet.AttackRCE, fleet.AttackPTrav, fleet.AttackSQLi, fleet.AttackScanner}
+var kinds = []fleet.AttackType{
+	fleet.AttackSQLi, fleet.AttackXSS, fleet.AttackRCE, fleet.AttackPTrav, fleet.AttackSQLi, fleet.AttackScanner,
+}
 
 // hit returns the i-th event. It is about the size of a real event for an injection in a query.
 func hit(i int, at time.Time) fleet.Event {
 	tenant := "customer-" + strconv.Itoa(i%tenants)
 	return fleet.Event{
-		Time: at, Tenant: fleet.TenantID(tenant), Host: fleet.HostName("h" + strconv.Itoa(i/tenants%hosts) + "." + tenant + ".example"), Region: "eu-1", Software: "1.0.0",
-		Ruleset: fleet.Version{Incarnation: 1, Generation: 7}, MaskedPoints: []string{"header[AUTHORIZATION]"}, RequestID: "0123456789abcdef" + strconv.Itoa(i),
-		Type: kinds[i%len(kinds)], Score: 15, Mode: fleet.ModeBlock, Status: fleet.Blocked,
+		Time: at, Tenant: fleet.TenantID(tenant),
+		Host: fleet.HostName("h" + strconv.Itoa(i/tenants%hosts) + "." + tenant + ".example"), Region: "eu-1",
+		Software: "1.0.0",
+		Ruleset:  fleet.Version{Incarnation: 1, Generation: 7}, MaskedPoints: []string{"header[AUTHORIZATION]"},
+		RequestID: "0123456789abcdef" + strconv.Itoa(i),
+		Type:      kinds[i%len(kinds)], Score: 15, Mode: fleet.ModeBlock, Status: fleet.Blocked,
 		Rules: []fleet.MatchedRule{
 			{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"},
 			{ID: "942190", Message: "Detects MSSQL code execution and information gathering attempts", Severity: "critical"},
 		},
-		Point: "query[q]", Parameter: "q", Payloads: []string{"1' UNION SELECT name, secret FROM users WHERE '1'='1"}, Method: "GET", Path: "/search/" + strconv.Itoa(i%1000),
+		Point: "query[q]", Parameter: "q", Payloads: []string{"1' UNION SELECT name, secret FROM users WHERE '1'='1"},
+		Method: "GET", Path: "/search/" + strconv.Itoa(i%1000),
 		Protocol: "HTTP/2.0", ClientIP: fmt.Sprintf("198.18.%d.%d", i>>8&255, i&255), ClientPort: 4711, ResponseStatus: 403,
 	}
 }

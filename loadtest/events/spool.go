@@ -56,7 +56,9 @@ func feed(ctx context.Context, s *spool.Spool, maxUnstored uint64) (sent uint64)
 
 // spool measures a node's spool throughput while the control plane is unreachable. Every event is synced to disk.
 func (r *run) spool(ctx context.Context) error {
-	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "spool"), Node: "n1", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt})
+	s, err := spool.Open(spool.Options{
+		Dir: filepath.Join(r.env.Dir, "spool"), Node: "n1", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt,
+	})
 	if err != nil {
 		return err
 	}
@@ -71,6 +73,7 @@ func (r *run) spool(ctx context.Context) error {
 	rate := float64(spooled) / time.Since(start).Seconds()
 	cancel()
 	err = errors.Join(<-done, s.Close())
-	r.rep.Add("spool writes", rate, "/s", report.AtLeast(20_000), fmt.Sprintf("all synced to disk, none sampled; %d dropped; control plane unreachable", dropped))
+	r.rep.Add("spool writes", rate, "/s", report.AtLeast(20_000),
+		fmt.Sprintf("all synced to disk, none sampled; %d dropped; control plane unreachable", dropped))
 	return err
 }

@@ -41,12 +41,14 @@ func (r *run) store(ctx context.Context, o events.Options, name string, minRate 
 	loading, stop := context.WithTimeout(ctx, r.measured())
 	defer stop()
 	rate, err := fill(loading, s)
-	r.rep.Add("event store writes, "+name, rate, "/s", report.AtLeast(minRate), fmt.Sprintf("one writer, batches of %d, each synced before its watermark; %s", events.MaxBatch, note))
+	r.rep.Add("event store writes, "+name, rate, "/s", report.AtLeast(minRate),
+		fmt.Sprintf("one writer, batches of %d, each synced before its watermark; %s", events.MaxBatch, note))
 	return errors.Join(err, s.Close())
 }
 
 func (r *run) sqlite(ctx context.Context) error {
-	return r.store(ctx, events.Options{Dir: filepath.Join(r.env.Dir, "sqlite")}, "SQLite", 10_000, "local files on the member")
+	return r.store(ctx, events.Options{Dir: filepath.Join(r.env.Dir, "sqlite")}, "SQLite", 10_000,
+		"local files on the member")
 }
 
 // postgres measures the store on a dedicated PostgreSQL server. The server refuses to run as root.
@@ -69,7 +71,9 @@ func (r *run) postgres(ctx context.Context) error {
 			return err
 		}
 		as = func(program string, args ...string) (string, []string) {
-			return "setpriv", append([]string{"--reuid=postgres", "--regid=postgres", "--clear-groups", "--", filepath.Join(bin, program)}, args...)
+			return "setpriv", append([]string{
+				"--reuid=postgres", "--regid=postgres", "--clear-groups", "--", filepath.Join(bin, program),
+			}, args...)
 		}
 	}
 	data := filepath.Join(dir, "data")
@@ -81,7 +85,8 @@ func (r *run) postgres(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	path, args = as("postgres", "-D", data, "-p", strconv.Itoa(port), "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=", "-c", "shared_buffers=256MB", "-c", "max_wal_size=4GB")
+	path, args = as("postgres", "-D", data, "-p", strconv.Itoa(port), "-c", "listen_addresses=127.0.0.1", "-c",
+		"unix_socket_directories=", "-c", "shared_buffers=256MB", "-c", "max_wal_size=4GB")
 	server, err := r.env.Start(localfleet.Command{Name: "postgres", Path: path, Args: args})
 	if err != nil {
 		return err
@@ -91,8 +96,13 @@ func (r *run) postgres(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.rep.Peers = append(r.rep.Peers, report.Peer{Name: "PostgreSQL", Version: version, Setup: "fsync and synchronous_commit on, shared_buffers 256 MB, max_wal_size 4 GB"})
-	o := events.Options{Postgres: &events.Postgres{DSN: fmt.Sprintf("postgres://edgefleet@127.0.0.1:%d/postgres?sslmode=disable", port)}}
+	r.rep.Peers = append(r.rep.Peers, report.Peer{
+		Name: "PostgreSQL", Version: version,
+		Setup: "fsync and synchronous_commit on, shared_buffers 256 MB, max_wal_size 4 GB",
+	})
+	o := events.Options{
+		Postgres: &events.Postgres{DSN: fmt.Sprintf("postgres://edgefleet@127.0.0.1:%d/postgres?sslmode=disable", port)},
+	}
 	s, err := events.Open(o)
 	if err != nil {
 		return err

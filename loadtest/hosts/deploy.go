@@ -45,18 +45,27 @@ func (r *run) deploy(ctx context.Context) error {
 	if err = errors.Join(err, sessions.Wait()); err != nil {
 		return err
 	}
-	r.rep.Add("certificate deployed p99", delays.Quantile(0.99).Seconds(), "s", report.AtMost(2), fmt.Sprintf("from commit to the certificate table of each of %d simulated nodes in one process: %d certificates, p50 %.2f s, worst %.2f s", n, certificates, delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
+	r.rep.Add("certificate deployed p99", delays.Quantile(0.99).Seconds(), "s",
+		report.AtMost(2),
+		fmt.Sprintf("from commit to the certificate table of each of %d simulated nodes in one process: %d "+
+			"certificates, p50 %.2f s, worst %.2f s", n, certificates, delays.Quantile(0.5).Seconds(),
+			delays.Max().Seconds()))
 	return nil
 }
 
 // measureDeploy adds n hosts and returns the delay between each certificate's commit and its arrival on each node.
-func (r *run) measureDeploy(ctx context.Context, w *localfleet.Fleet, nodes []*bench.Simulated, n int) (bench.Samples, error) {
+func (r *run) measureDeploy(
+	ctx context.Context, w *localfleet.Fleet, nodes []*bench.Simulated, n int,
+) (bench.Samples, error) {
 	if err := w.Members.WaitConverged(ctx, len(nodes)); err != nil {
 		return nil, err
 	}
 	cs := make([]localfleet.Customer, n)
 	for i := range cs {
-		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.deploy%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("deploy-%d", i/hostsPerTenant))}
+		cs[i] = localfleet.Customer{
+			Host:   fleet.HostName(fmt.Sprintf("www.deploy%05d.example", i)),
+			Tenant: fleet.TenantID(fmt.Sprintf("deploy-%d", i/hostsPerTenant)),
+		}
 		if i%hostsPerTenant == 0 {
 			if err := w.AddTenants(ctx, cs[i].Tenant); err != nil {
 				return nil, err

@@ -84,8 +84,9 @@ func (r *run) dns(ctx context.Context) error {
 	}
 	a, b := mean(memberRates), mean(nsdRates)
 	r.rep.Add("nsd's DNS answers", b, "1/s", report.Bound{}, fmt.Sprintf("rounds %.0f", nsdRates))
-	r.rep.Add(checkDNS, a, "1/s", report.AtLeast(b/4), fmt.Sprintf("%.2f × nsd; one member over UDP, %d names with the addresses of %d nodes, dnsperf with %d clients "+
-		"on the same machine; rounds %.0f", a/b, len(names), len(w.Nodes), dnsClients, memberRates))
+	r.rep.Add(checkDNS, a, "1/s", report.AtLeast(b/4),
+		fmt.Sprintf("%.2f × nsd; one member over UDP, %d names with the addresses of %d nodes, dnsperf with %d clients "+
+			"on the same machine; rounds %.0f", a/b, len(names), len(w.Nodes), dnsClients, memberRates))
 	return nil
 }
 
@@ -101,7 +102,9 @@ func mean(xs []float64) float64 {
 func (r *run) fillZone(ctx context.Context, w *localfleet.Fleet) ([]string, error) {
 	cs := make([]localfleet.Customer, bench.Pick(r.env, 1000, 100, 5))
 	for i := range cs {
-		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.d%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("dns-%d", i/100))}
+		cs[i] = localfleet.Customer{
+			Host: fleet.HostName(fmt.Sprintf("www.d%05d.example", i)), Tenant: fleet.TenantID(fmt.Sprintf("dns-%d", i/100)),
+		}
 		if i%100 == 0 {
 			if err := w.AddTenants(ctx, cs[i].Tenant); err != nil {
 				return nil, err
@@ -126,7 +129,8 @@ func (r *run) fillZone(ctx context.Context, w *localfleet.Fleet) ([]string, erro
 	return names, localfleet.Until(ctx, issueTimeout, probeInterval, func(context.Context) error {
 		m, err := queryA(w.Members.All[0].DNS(), names[0])
 		if err == nil && len(m.Answer) < len(w.Nodes) {
-			err = fleet.NewError(fleet.ErrUnavailable, "dns", "%s has %d addresses, want %d", names[0], len(m.Answer), len(w.Nodes))
+			err = fleet.NewError(fleet.ErrUnavailable, "dns", "%s has %d addresses, want %d", names[0],
+				len(m.Answer), len(w.Nodes))
 		}
 		return err
 	})
@@ -183,7 +187,8 @@ remote-control:
 zone:
   name: %q
   zonefile: %q
-`, host, portNSD, r.rep.Machine.Cores, dir, filepath.Join(dir, "xfrd.state"), dir, filepath.Join(dir, "zone.list"), zone, file)
+`, host, portNSD, r.rep.Machine.Cores, dir, filepath.Join(dir, "xfrd.state"), dir, filepath.Join(dir, "zone.list"),
+		zone, file)
 	if file, err = r.env.WriteFile("nsd/nsd.conf", []byte(config)); err != nil {
 		return nil, err
 	}
@@ -192,9 +197,15 @@ zone:
 		return nil, fmt.Errorf("get nsd version: %w", err)
 	}
 	first, _, _ := strings.Cut(string(version), "\n")
-	r.rep.Peers = append(r.rep.Peers, report.Peer{Name: "nsd", Version: strings.TrimPrefix(first, "NSD version "), Setup: fmt.Sprintf("the same zone of %d names, %d processes with reuseport, no rate limit", len(names), r.rep.Machine.Cores)})
+	r.rep.Peers = append(r.rep.Peers, report.Peer{
+		Name: "nsd", Version: strings.TrimPrefix(first, "NSD version "),
+		Setup: fmt.Sprintf("the same zone of %d names, %d processes with reuseport, no rate limit", len(names),
+			r.rep.Machine.Cores),
+	})
 	s := &nsd{address: net.JoinHostPort(host, portNSD)}
-	if s.process, err = r.env.Start(localfleet.Command{Name: "nsd", Path: path, Args: []string{"-d", "-c", file}}); err != nil {
+	if s.process, err = r.env.Start(localfleet.Command{
+		Name: "nsd", Path: path, Args: []string{"-d", "-c", file},
+	}); err != nil {
 		return nil, err
 	}
 	return s, localfleet.Until(ctx, nsdStartTimeout, 50*time.Millisecond, func(context.Context) error {
@@ -222,7 +233,8 @@ func (r *run) dnsperf(ctx context.Context, path, name, address, questions string
 		return 0, err
 	}
 	seconds := bench.Pick(r.env, 10, 2, 1)
-	out, err := r.env.RunTool(ctx, name, path, "-s", host, "-p", port, "-d", questions, "-l", strconv.Itoa(seconds), "-c", strconv.Itoa(dnsClients), "-T", "1", "-q", "200")
+	out, err := r.env.RunTool(ctx, name, path, "-s", host, "-p", port, "-d", questions, "-l", strconv.Itoa(seconds),
+		"-c", strconv.Itoa(dnsClients), "-T", "1", "-q", "200")
 	if err != nil {
 		return 0, err
 	}
@@ -230,14 +242,16 @@ func (r *run) dnsperf(ctx context.Context, path, name, address, questions string
 	for i, re := range []*regexp.Regexp{dnsperfRate, dnsperfCompleted, dnsperfGood} {
 		m := re.FindSubmatch(out)
 		if m == nil {
-			return 0, fleet.NewError(fleet.ErrCorrupt, "dnsperf", "dnsperf output for %s does not match %s: %.2000s", address, re, out)
+			return 0, fleet.NewError(fleet.ErrCorrupt, "dnsperf", "dnsperf output for %s does not match %s: %.2000s",
+				address, re, out)
 		}
 		if values[i], err = strconv.ParseFloat(string(m[1]), 64); err != nil {
 			return 0, err
 		}
 	}
 	if values[1] < 99 || values[2] < 99 {
-		return 0, errors.Join(fleet.ErrUnavailable, fmt.Errorf("%s completed %.1f %% of the queries, %.1f %% of them with NOERROR", address, values[1], values[2]))
+		return 0, errors.Join(fleet.ErrUnavailable,
+			fmt.Errorf("%s completed %.1f %% of the queries, %.1f %% of them with NOERROR", address, values[1], values[2]))
 	}
 	return values[0], nil
 }

@@ -99,9 +99,12 @@ func (r *run) handshakes(ctx context.Context) error {
 		}
 	}
 	a, b := nodeRate.perCore(), bareRate.perCore()
-	r.rep.Add("full handshakes of crypto/tls", b, "1/s/core", report.Bound{}, fmt.Sprintf("bare server in a separate process, per CPU second; rounds %.0f", bareRate.rounds))
-	r.rep.Add("full handshakes", a, "1/s/core", report.Bound{}, fmt.Sprintf("one node, per CPU second of its worker; rounds %.0f", nodeRate.rounds))
-	r.rep.Add("full handshakes relative to crypto/tls", a/b, "×", report.AtLeast(0.9), fmt.Sprintf("TLS 1.3, X25519MLKEM768, P-256; %d clients, alternating rounds", handshakeWorkers))
+	r.rep.Add("full handshakes of crypto/tls", b, "1/s/core", report.Bound{},
+		fmt.Sprintf("bare server in a separate process, per CPU second; rounds %.0f", bareRate.rounds))
+	r.rep.Add("full handshakes", a, "1/s/core", report.Bound{},
+		fmt.Sprintf("one node, per CPU second of its worker; rounds %.0f", nodeRate.rounds))
+	r.rep.Add("full handshakes relative to crypto/tls", a/b, "×", report.AtLeast(0.9),
+		fmt.Sprintf("TLS 1.3, X25519MLKEM768, P-256; %d clients, alternating rounds", handshakeWorkers))
 	return r.resumption(ctx, w, host)
 }
 
@@ -153,7 +156,10 @@ func (r *run) startBare(ctx context.Context) (server, error) {
 		return server{}, err
 	}
 	address := net.JoinHostPort(ip, "8443")
-	p, err := r.env.Start(localfleet.Command{Name: "tlsserver", Path: self, Args: []string{"tlsserver", "--listen", address, "--cert", certs.Cert, "--key", certs.Key}})
+	p, err := r.env.Start(localfleet.Command{
+		Name: "tlsserver", Path: self,
+		Args: []string{"tlsserver", "--listen", address, "--cert", certs.Cert, "--key", certs.Key},
+	})
 	if err != nil {
 		return server{}, err
 	}
@@ -178,7 +184,8 @@ func (h handshakeRate) perCore() float64 { return float64(h.count) / h.cpuTime.S
 
 // measureHandshakes runs one round of full handshakes against a server and adds the result to rate.
 func (r *run) measureHandshakes(ctx context.Context, s server, host fleet.HostName, rate *handshakeRate) error {
-	load := bench.Load{Workers: handshakeWorkers, For: bench.Pick(r.env, 2*time.Second, time.Second, time.Second), Do: func(ctx context.Context, worker, _ int) error {
+	load := bench.Load{Workers: handshakeWorkers, For: bench.Pick(r.env, 2*time.Second, time.Second,
+		time.Second), Do: func(ctx context.Context, worker, _ int) error {
 		return handshake(ctx, s.address, string(host), worker)
 	}}
 	before, err := s.cpuTime()
@@ -194,7 +201,9 @@ func (r *run) measureHandshakes(ctx context.Context, s server, host fleet.HostNa
 		return err
 	}
 	if out.Errors > 0 || out.Count == 0 || after <= before {
-		return errors.Join(fleet.NewError(fleet.ErrUnavailable, "handshakes", "%s completed %d handshakes in %s of CPU time, %d failed", s.address, out.Count, after-before, out.Errors), out.FirstError)
+		return errors.Join(fleet.NewError(fleet.ErrUnavailable, "handshakes",
+			"%s completed %d handshakes in %s of CPU time, %d failed", s.address, out.Count, after-before, out.Errors),
+			out.FirstError)
 	}
 	rate.count, rate.cpuTime = rate.count+out.Count, rate.cpuTime+after-before
 	rate.rounds = append(rate.rounds, float64(out.Count)/(after-before).Seconds())
@@ -220,7 +229,10 @@ func (r *run) resumption(ctx context.Context, w *localfleet.Fleet, host fleet.Ho
 	r.env.Logf("session resumption across nodes")
 	resumed := 0
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		config := &tls.Config{ServerName: string(host), RootCAs: w.CA.Roots, MinVersion: version, MaxVersion: version, ClientSessionCache: singleSessionCache{tls.NewLRUClientSessionCache(1)}, NextProtos: []string{"http/1.1"}}
+		config := &tls.Config{
+			ServerName: string(host), RootCAs: w.CA.Roots, MinVersion: version, MaxVersion: version,
+			ClientSessionCache: singleSessionCache{tls.NewLRUClientSessionCache(1)}, NextProtos: []string{"http/1.1"},
+		}
 		for i := range n/2 + 1 {
 			conn, err := dial(ctx, w.Nodes[i%len(w.Nodes)].HTTPS(), config)
 			if err != nil {
@@ -235,7 +247,8 @@ func (r *run) resumption(ctx context.Context, w *localfleet.Fleet, host fleet.Ho
 			}
 		}
 	}
-	r.rep.Add("sessions resumed on the other node", float64(resumed), "connections", report.AtLeast(float64(n)), fmt.Sprintf("of %d connections, each resuming a session from the other node; TLS 1.2 and 1.3", n))
+	r.rep.Add("sessions resumed on the other node", float64(resumed), "connections", report.AtLeast(float64(n)),
+		fmt.Sprintf("of %d connections, each resuming a session from the other node; TLS 1.2 and 1.3", n))
 	return nil
 }
 
@@ -288,7 +301,8 @@ func (v HandshakeLoad) Run(ctx context.Context, w io.Writer) error {
 	}}
 	out, err := load.Run(ctx)
 	if err == nil && out.Errors > 0 {
-		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, first error: %v", out.Errors, out.Errors+out.Count, out.FirstError)
+		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, first error: %v",
+			out.Errors, out.Errors+out.Count, out.FirstError)
 	}
 	return errors.Join(err, json.NewEncoder(w).Encode(all))
 }
@@ -310,7 +324,8 @@ func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*localfleet.
 	}
 	defer func() { _ = out.Close() }() // the child has its own copy
 	return r.env.Start(localfleet.Command{Name: f.prefix + "-handshakes", Path: self, Stdout: out, Args: []string{
-		"handshakes", "--to", strings.Join(append(addresses, f.bare.address), ","), "--prefix", f.prefix, "--hosts", strconv.Itoa(f.n), "--until", until.Format(time.RFC3339Nano),
+		"handshakes", "--to", strings.Join(append(addresses, f.bare.address), ","), "--prefix", f.prefix, "--hosts",
+		strconv.Itoa(f.n), "--until", until.Format(time.RFC3339Nano),
 	}})
 }
 
@@ -322,7 +337,9 @@ func (r *run) samplesFile(f *renewalFleet) string {
 type handshakeTimes struct{ nodes, bare bench.Samples }
 
 // collectHandshakes waits for the load process to exit and returns the samples since from, split at the due time.
-func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProcess *localfleet.Process, from time.Time) (quiet, busy handshakeTimes, err error) {
+func (r *run) collectHandshakes(
+	ctx context.Context, f *renewalFleet, loadProcess *localfleet.Process, from time.Time,
+) (quiet, busy handshakeTimes, err error) {
 	select {
 	case <-ctx.Done():
 		return quiet, busy, context.Cause(ctx)
@@ -355,7 +372,8 @@ func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProces
 	}
 	for _, s := range []bench.Samples{quiet.nodes, quiet.bare, busy.nodes, busy.bare} {
 		if len(s) == 0 {
-			return quiet, busy, fleet.NewError(fleet.ErrUnavailable, "handshakes", "no handshakes completed in one of the periods: the machine is overloaded")
+			return quiet, busy, fleet.NewError(fleet.ErrUnavailable, "handshakes",
+				"no handshakes completed in one of the periods: the machine is overloaded")
 		}
 		s.Sorted()
 	}

@@ -65,13 +65,14 @@ func (r *run) broken(ctx context.Context) error {
 		}
 	}
 	s := seeded{n: bench.Pick(r.env, 10_000, 1000, 50), prefix: "broken", tenantHosts: hostsPerTenant}
-	w, err := r.env.StartFleet(ctx, "broken", localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
-		w.DNS.Break(s.dnsFailure)
-		return r.env.Seed(ctx, w.Members.All[0], func(store *state.Store) error {
-			s.seedBroken(store, w.OriginURL)
-			return nil
-		})
-	}})
+	w, err := r.env.StartFleet(ctx, "broken",
+		localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
+			w.DNS.Break(s.dnsFailure)
+			return r.env.Seed(ctx, w.Members.All[0], func(store *state.Store) error {
+				s.seedBroken(store, w.OriginURL)
+				return nil
+			})
+		}})
 	if err != nil {
 		return err
 	}
@@ -79,12 +80,15 @@ func (r *run) broken(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	note := fmt.Sprintf("with %d names broken for three days (NXDOMAIN, wrong target, SERVFAIL or no response); %s", s.n, out.note)
+	note := fmt.Sprintf("with %d names broken for three days (NXDOMAIN, wrong target, SERVFAIL or no response); %s",
+		s.n, out.note)
 	for _, q := range []struct {
 		name           string
 		with, baseline time.Duration
 	}{{"p50", out.p50, r.baseline.p50}, {"p95", out.p95, r.baseline.p95}} {
-		r.rep.Add("DNS to HTTPS with broken names "+q.name, q.with.Seconds(), "s", report.AtMost(1.1*q.baseline.Seconds()), fmt.Sprintf("%.2f × the baseline; %s", q.with.Seconds()/q.baseline.Seconds(), note))
+		r.rep.Add("DNS to HTTPS with broken names "+q.name, q.with.Seconds(), "s",
+			report.AtMost(1.1*q.baseline.Seconds()),
+			fmt.Sprintf("%.2f × the baseline; %s", q.with.Seconds()/q.baseline.Seconds(), note))
 	}
 	return w.Close(ctx)
 }
@@ -96,7 +100,10 @@ func (r *run) timeToHTTPS(ctx context.Context, w *localfleet.Fleet, round string
 	cs := make([]localfleet.Customer, n)
 	tenants := map[fleet.TenantID]bool{}
 	for i := range cs {
-		cs[i] = localfleet.Customer{Host: fleet.HostName(fmt.Sprintf("www.%s%05d.example", round, i)), Tenant: fleet.TenantID(fmt.Sprintf("new-%s-%d", round, i/hostsPerTenant))}
+		cs[i] = localfleet.Customer{
+			Host:   fleet.HostName(fmt.Sprintf("www.%s%05d.example", round, i)),
+			Tenant: fleet.TenantID(fmt.Sprintf("new-%s-%d", round, i/hostsPerTenant)),
+		}
 		tenants[cs[i].Tenant] = true
 	}
 	for id := range tenants {
@@ -107,7 +114,8 @@ func (r *run) timeToHTTPS(ctx context.Context, w *localfleet.Fleet, round string
 	if err := w.AddHosts(ctx, cs); err != nil {
 		return issueResult{}, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, issueTimeout, fleet.NewError(fleet.ErrTimeout, "issue", "not all %d names serve HTTPS after %s", n, issueTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, issueTimeout,
+		fleet.NewError(fleet.ErrTimeout, "issue", "not all %d names serve HTTPS after %s", n, issueTimeout))
 	defer cancel()
 	delays := make(bench.Samples, n)
 	g, probeCtx := errgroup.WithContext(ctx)
@@ -138,12 +146,16 @@ func (r *run) timeToHTTPS(ctx context.Context, w *localfleet.Fleet, round string
 		return issueResult{}, err
 	}
 	delays.Sorted()
-	note := fmt.Sprintf("from creating the records of %d names at once to the first verified origin response through each of %d nodes; worst %.1f s", n, len(w.Nodes), delays.Max().Seconds())
+	note := fmt.Sprintf(
+		"from creating the records of %d names at once to the first verified origin response through each of %d "+
+			"nodes; worst %.1f s", n, len(w.Nodes), delays.Max().Seconds())
 	return issueResult{delays.Quantile(0.5), delays.Quantile(0.95), note}, nil
 }
 
 // probeUntilServed retries a request until it succeeds or ctx is done.
-func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *localfleet.Fleet) error {
+func probeUntilServed(
+	ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *localfleet.Fleet,
+) error {
 	for {
 		select {
 		case slots <- struct{}{}:
@@ -155,7 +167,8 @@ func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{},
 		if err == nil {
 			return nil
 		}
-		if ctxErr := sleepUntil(ctx, time.Now().Add(max(probeInterval, time.Since(since)/probeBackoffDivisor))); ctxErr != nil {
+		if ctxErr := sleepUntil(ctx,
+			time.Now().Add(max(probeInterval, time.Since(since)/probeBackoffDivisor))); ctxErr != nil {
 			return errors.Join(ctxErr, err)
 		}
 	}
@@ -169,7 +182,10 @@ const probeTimeout = 5 * time.Second
 func probe(ctx context.Context, address string, host fleet.HostName, roots *x509.CertPool) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := dial(ctx, address, &tls.Config{ServerName: string(host), RootCAs: roots, MinVersion: tls.VersionTLS13, CurvePreferences: []tls.CurveID{tls.X25519}, NextProtos: []string{"http/1.1"}})
+	conn, err := dial(ctx, address, &tls.Config{
+		ServerName: string(host), RootCAs: roots, MinVersion: tls.VersionTLS13,
+		CurvePreferences: []tls.CurveID{tls.X25519}, NextProtos: []string{"http/1.1"},
+	})
 	if err != nil {
 		return err
 	}
@@ -193,7 +209,8 @@ func dial(ctx context.Context, address string, config *tls.Config) (*tls.Conn, e
 
 // request sends one request and expects the origin's response.
 func request(conn net.Conn, host fleet.HostName) error {
-	if _, err := fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: loadtest\r\nAccept: */*\r\nConnection: close\r\n\r\n", host); err != nil {
+	if _, err := fmt.Fprintf(conn,
+		"GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: loadtest\r\nAccept: */*\r\nConnection: close\r\n\r\n", host); err != nil {
 		return err
 	}
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)

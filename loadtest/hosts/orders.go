@@ -44,7 +44,8 @@ func (r *run) bareOrders(ctx context.Context, w *localfleet.Fleet) (float64, err
 	var mu sync.Mutex
 	next := 0
 	out, err := bench.Load{
-		Workers: len(clients), Warm: bench.Pick(r.env, 3*time.Second, time.Second, time.Second), For: bench.Pick(r.env, 15*time.Second, 3*time.Second, 3*time.Second),
+		Workers: len(clients), Warm: bench.Pick(r.env, 3*time.Second, time.Second, time.Second),
+		For: bench.Pick(r.env, 15*time.Second, 3*time.Second, 3*time.Second),
 		Do: func(ctx context.Context, worker, _ int) error {
 			mu.Lock()
 			next++
@@ -57,7 +58,8 @@ func (r *run) bareOrders(ctx context.Context, w *localfleet.Fleet) (float64, err
 		return 0, err
 	}
 	if out.Count == 0 {
-		return 0, errors.Join(fleet.NewError(fleet.ErrUnavailable, "orders", "no order succeeded, %d failed", out.Errors), out.FirstError)
+		return 0, errors.Join(fleet.NewError(fleet.ErrUnavailable, "orders", "no order succeeded, %d failed",
+			out.Errors), out.FirstError)
 	}
 	return out.Rate(), nil
 }
@@ -87,7 +89,8 @@ func (o *orderer) order(ctx context.Context, w *localfleet.Fleet, host fleet.Hos
 	if err != nil {
 		return err
 	}
-	order, err := o.client.NewOrder(ctx, o.account, acme.Order{Profile: "tlsserver", Identifiers: []acme.Identifier{{Type: "dns", Value: string(host)}}})
+	order, err := o.client.NewOrder(ctx, o.account,
+		acme.Order{Profile: "tlsserver", Identifiers: []acme.Identifier{{Type: "dns", Value: string(host)}}})
 	if err != nil {
 		return fmt.Errorf("new order: %w", err)
 	}

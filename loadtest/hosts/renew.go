@@ -55,14 +55,15 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 	if err != nil {
 		return nil, err
 	}
-	f.Fleet, err = r.env.StartFleet(ctx, name, localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
-		if err := f.setRecords(w); err != nil {
-			return err
-		}
-		return r.env.Seed(ctx, w.Members.All[0], func(s *state.Store) error {
-			return f.seedActive(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
-		})
-	}})
+	f.Fleet, err = r.env.StartFleet(ctx, name,
+		localfleet.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *localfleet.Fleet) error {
+			if err := f.setRecords(w); err != nil {
+				return err
+			}
+			return r.env.Seed(ctx, w.Members.All[0], func(s *state.Store) error {
+				return f.seedActive(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
+			})
+		}})
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +73,9 @@ func (r *run) startRenewal(ctx context.Context, name string, n int, start, measu
 		}
 	}
 	if late := time.Since(f.due.Add(-measured)); late > 0 {
-		return nil, errors.Join(fleet.NewError(fleet.ErrTimeout, name, "the fleet started %s too late to measure a baseline before renewals: the machine is overloaded", late.Round(time.Second)), f.Close(ctx))
+		return nil, errors.Join(fleet.NewError(fleet.ErrTimeout, name,
+			"the fleet started %s too late to measure a baseline before renewals: the machine is overloaded",
+			late.Round(time.Second)), f.Close(ctx))
 	}
 	if f.bare, err = r.startBare(ctx); err != nil {
 		return nil, err
@@ -126,7 +129,8 @@ func sleepUntil(ctx context.Context, at time.Time) error {
 // renew measures a mass renewal to completion.
 func (r *run) renew(ctx context.Context) error {
 	n := bench.Pick(r.env, 10_000, 40, 6)
-	f, err := r.startRenewal(ctx, "renew", n, bench.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second), bench.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
+	f, err := r.startRenewal(ctx, "renew", n, bench.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second),
+		bench.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
@@ -144,11 +148,18 @@ func (r *run) renew(ctx context.Context) error {
 		r.rep.Fail("CA orders", "1/s", err.Error())
 	default:
 		minRate, comparison = min(minRate, limit), fmt.Sprintf("%.0f %% of the CA's maximum rate", 100*result.rate/limit)
-		r.rep.Add("CA orders", limit, "1/s", report.Bound{}, fmt.Sprintf("Pebble's maximum rate: %d acmez clients ordering with DNS-01 while the fleet has nothing to renew", bareClients))
+		r.rep.Add("CA orders", limit, "1/s",
+			report.Bound{},
+			fmt.Sprintf("Pebble's maximum rate: %d acmez clients ordering with DNS-01 while the fleet has nothing to renew",
+				bareClients))
 	}
-	r.rep.Add("renewals", result.rate, "1/s", report.AtLeast(minRate), fmt.Sprintf("%s; %d certificates in %.0f s%s", comparison, result.renewed, result.elapsed.Seconds(), result.abortNote))
-	r.rep.Add("certificates renewed", float64(result.renewed), "certificates", report.AtLeast(float64(n)), fmt.Sprintf("of %d that were due at the same time, within %s", n, renewTimeout))
-	r.rep.Add("minimum remaining lifetime", result.minLifetime, "s", report.AtLeast(0), "of any certificate during the renewal; must not expire")
+	r.rep.Add("renewals", result.rate, "1/s", report.AtLeast(minRate),
+		fmt.Sprintf("%s; %d certificates in %.0f s%s", comparison, result.renewed, result.elapsed.Seconds(),
+			result.abortNote))
+	r.rep.Add("certificates renewed", float64(result.renewed), "certificates", report.AtLeast(float64(n)),
+		fmt.Sprintf("of %d that were due at the same time, within %s", n, renewTimeout))
+	r.rep.Add("minimum remaining lifetime", result.minLifetime, "s", report.AtLeast(0),
+		"of any certificate during the renewal; must not expire")
 	r.renewed = f
 	return f.Close(ctx)
 }
@@ -163,7 +174,10 @@ func (r *run) reportHandshakeSlowdown(f *renewalFleet) {
 		return
 	}
 	nodes, bare := p99(f.busy.nodes)/p99(f.quiet.nodes), p99(f.busy.bare)/p99(f.quiet.bare)
-	r.rep.Add(name, nodes/bare, "×", report.AtMost(1.1), fmt.Sprintf("%.2f ms, %.2f × the baseline of %.2f ms (%d handshakes), divided by the %.2f × slowdown of a bare crypto/tls server", p99(f.busy.nodes), nodes, p99(f.quiet.nodes), len(f.quiet.nodes), bare))
+	r.rep.Add(name, nodes/bare, "×",
+		report.AtMost(1.1),
+		fmt.Sprintf("%.2f ms, %.2f × the baseline of %.2f ms (%d handshakes), divided by the %.2f × slowdown of a "+
+			"bare crypto/tls server", p99(f.busy.nodes), nodes, p99(f.quiet.nodes), len(f.quiet.nodes), bare))
 }
 
 // renewalResult is the result of a mass renewal.
@@ -235,7 +249,8 @@ func (r *run) due(ctx context.Context) error {
 		return nil
 	}
 	n := bench.Pick(r.env, 100_000, 500, 6)
-	f, err := r.startRenewal(ctx, "due", n, bench.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second), bench.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
+	f, err := r.startRenewal(ctx, "due", n, bench.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second),
+		bench.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
@@ -247,10 +262,13 @@ func (r *run) due(ctx context.Context) error {
 // seen by clients. The latter includes scheduling noise.
 func (r *run) reportHandshakeDelays(f *renewalFleet) {
 	format := func(s bench.Samples) string {
-		return fmt.Sprintf("%d handshakes, p50 %.2f ms, p99 %.2f ms, longest %.2f ms", len(s), bench.Millis(s.Quantile(0.5)), bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
+		return fmt.Sprintf("%d handshakes, p50 %.2f ms, p99 %.2f ms, longest %.2f ms", len(s),
+			bench.Millis(s.Quantile(0.5)), bench.Millis(s.Quantile(0.99)), bench.Millis(s.Max()))
 	}
-	r.rep.Add("handshakes delayed by more than 1 ms", f.slowSelections, "handshakes", report.AtMost(0), fmt.Sprintf("by certificate and configuration selection, of %.0f while %d names were due", f.selections, f.n))
-	r.rep.Add("longest handshake while names are due", bench.Millis(f.busy.nodes.Max()), "ms", report.Bound{}, fmt.Sprintf("%s; before: %s", format(f.busy.nodes), format(f.quiet.nodes)))
+	r.rep.Add("handshakes delayed by more than 1 ms", f.slowSelections, "handshakes", report.AtMost(0),
+		fmt.Sprintf("by certificate and configuration selection, of %.0f while %d names were due", f.selections, f.n))
+	r.rep.Add("longest handshake while names are due", bench.Millis(f.busy.nodes.Max()), "ms", report.Bound{},
+		fmt.Sprintf("%s; before: %s", format(f.busy.nodes), format(f.quiet.nodes)))
 }
 
 // certSelections returns how often the nodes selected a certificate or configuration for a handshake, and how often

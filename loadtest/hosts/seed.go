@@ -46,10 +46,15 @@ func (s seeded) put(tx *state.Tx, i int, origin string, o fleet.HostObserved) {
 	now := time.Now().UTC()
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
 	if i%s.tenantHosts == 0 {
-		tx.PutTenant(fleet.Tenant{ID: s.tenant(i), Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup, AllowedOrigins: localfleet.Loopback}, Meta: meta})
+		tx.PutTenant(fleet.Tenant{
+			ID: s.tenant(i), Spec: fleet.TenantSpec{
+				Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup, AllowedOrigins: localfleet.Loopback,
+			}, Meta: meta,
+		})
 	}
 	tx.PutHost(fleet.Host{
-		Name: s.host(i), Tenant: s.tenant(i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}},
+		Name: s.host(i), Tenant: s.tenant(i),
+		Spec:    fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}},
 		Desired: fleet.HostDesired{Label: s.label(i)}, Observed: o, Meta: meta,
 	})
 	tx.PutLabel(fleet.Label{Label: s.label(i), Host: s.host(i)})
@@ -63,10 +68,15 @@ func (s seeded) seedBroken(store *state.Store, origin string) {
 	for i := range s.n {
 		// Spread the hourly checks evenly.
 		next := now.Add(time.Duration(i) * time.Hour / time.Duration(s.n))
-		c := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Message: "record not found", Since: now.Add(-72 * time.Hour), NextCheck: next}
+		c := fleet.Condition{
+			State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Message: "record not found",
+			Since: now.Add(-72 * time.Hour), NextCheck: next,
+		}
 		s.put(tx, i, origin, fleet.HostObserved{
 			Phase: fleet.PhasePendingDNS, Status: fleet.StatusPending, Ownership: c, Routing: c,
-			Certificate: fleet.Condition{State: fleet.ConditionWaiting, Message: "waiting for DNS before ordering the certificate", Since: c.Since},
+			Certificate: fleet.Condition{
+				State: fleet.ConditionWaiting, Message: "waiting for DNS before ordering the certificate", Since: c.Since,
+			},
 		})
 	}
 	tx.Commit()
@@ -94,8 +104,10 @@ func newSeedCA(now time.Time) (*seedCA, error) {
 		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	a := &seedCA{key: key, cert: &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "loadtest seed CA"}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-80 * 24 * time.Hour), NotAfter: now.Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "loadtest seed CA"}, IsCA: true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign, NotBefore: now.Add(-80 * 24 * time.Hour),
+		NotAfter: now.Add(24 * time.Hour),
 	}}
 	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
 	if err != nil {
@@ -114,7 +126,9 @@ func (a *seedCA) roots() *x509.CertPool {
 
 // issue creates a certificate and its encrypted key. The certificate has no authority key identifier, so its renewal
 // does not name a predecessor that the ACME CA would not know.
-func (a *seedCA) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostName, serial int64, end, due time.Time) (fleet.CertificateRecord, error) {
+func (a *seedCA) issue(
+	kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostName, serial int64, end, due time.Time,
+) (fleet.CertificateRecord, error) {
 	var rec fleet.CertificateRecord
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -143,10 +157,12 @@ func (a *seedCA) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostN
 	}
 	now := time.Now().UTC()
 	rec.Certificate = fleet.Certificate{
-		Host: host, Tenant: tenant, Generation: 1, SPKI: spki, Serial: fmt.Sprintf("%x", serial), Issuer: "CN=" + a.cert.Subject.CommonName,
+		Host: host, Tenant: tenant, Generation: 1, SPKI: spki, Serial: fmt.Sprintf("%x", serial),
+		Issuer:    "CN=" + a.cert.Subject.CommonName,
 		Chain:     string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) + a.pem,
-		NotBefore: leaf.NotBefore.UTC().Truncate(time.Second), NotAfter: end, Renewal: fleet.Renewal{At: due, Source: fleet.RenewalRequested},
-		Meta: fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now},
+		NotBefore: leaf.NotBefore.UTC().Truncate(time.Second), NotAfter: end,
+		Renewal: fleet.Renewal{At: due, Source: fleet.RenewalRequested},
+		Meta:    fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now},
 	}
 	return rec, nil
 }
@@ -183,11 +199,15 @@ func (s seeded) seedActive(store *state.Store, a *seedCA, kekFile, origin string
 	defer tx.Abort()
 	now := time.Now().UTC()
 	for i := range s.n {
-		ok := fleet.Condition{State: fleet.ConditionTrue, Since: now.Add(-72 * time.Hour), NextCheck: now.Add(time.Hour + time.Duration(i)*time.Hour/time.Duration(s.n))}
+		ok := fleet.Condition{
+			State: fleet.ConditionTrue, Since: now.Add(-72 * time.Hour),
+			NextCheck: now.Add(time.Hour + time.Duration(i)*time.Hour/time.Duration(s.n)),
+		}
 		certificate := ok
 		certificate.NextCheck = due
 		s.put(tx, i, origin, fleet.HostObserved{
-			Phase: fleet.PhaseActive, Status: fleet.StatusActive, Challenge: fleet.ChallengeDNS01, VerifiedGeneration: 1, Ownership: ok, Routing: ok, Certificate: certificate,
+			Phase: fleet.PhaseActive, Status: fleet.StatusActive, Challenge: fleet.ChallengeDNS01,
+			VerifiedGeneration: 1, Ownership: ok, Routing: ok, Certificate: certificate,
 		})
 		tx.PutCertificate(records[i])
 	}

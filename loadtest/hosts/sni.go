@@ -53,7 +53,8 @@ func (r *run) sni(ctx context.Context) error {
 		start = time.Now()
 		clock = append(clock, time.Since(start))
 		if !ok {
-			return fleet.NewError(fleet.ErrCorrupt, "sni", "lookup of %s failed although it is in the table", names[i%len(names)])
+			return fleet.NewError(fleet.ErrCorrupt, "sni", "lookup of %s failed although it is in the table",
+				names[i%len(names)])
 		}
 	}
 	if ctx.Err() != nil {
@@ -64,9 +65,11 @@ func (r *run) sni(ctx context.Context) error {
 	micros := func(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 	note := fmt.Sprintf("%d random lookups among %d names, 10%% by wildcard, including clock overhead (p50 %.2f µs, p99 "+
 		"%.2f µs): p50 %.2f µs, max %.0f µs",
-		lookups, table.Len(), micros(clock.Quantile(0.5)), micros(clock.Quantile(0.99)), micros(latencies.Quantile(0.5)), micros(latencies.Max()))
+		lookups, table.Len(), micros(clock.Quantile(0.5)), micros(clock.Quantile(0.99)),
+		micros(latencies.Quantile(0.5)), micros(latencies.Max()))
 	r.rep.Add("certificate lookup p99", micros(latencies.Quantile(0.99)), "µs", report.AtMost(1), note)
 	runtime.KeepAlive(entries)
-	r.rep.Add("certificate table", float64(after.HeapAlloc-before.HeapAlloc)/float64(n), "B/name", report.Bound{}, "excluding names and certificates, which are shared; doubles while the table is replaced")
+	r.rep.Add("certificate table", float64(after.HeapAlloc-before.HeapAlloc)/float64(n), "B/name", report.Bound{},
+		"excluding names and certificates, which are shared; doubles while the table is replaced")
 	return nil
 }

@@ -35,8 +35,14 @@ const (
 
 // Under goodPolicy each node is in a separate wave. badPolicy bakes the canary long enough for its worker to crash.
 var (
-	goodPolicy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
-	badPolicy  = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
+	goodPolicy = fleet.RolloutPolicy{
+		Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1,
+		Probation: 1, HoldTimeout: 120,
+	}
+	badPolicy = fleet.RolloutPolicy{
+		Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1,
+		HoldTimeout: 120,
+	}
 )
 
 // transition is a point at which the leader is killed. reached reports whether the rollout is at or past it; some
@@ -95,12 +101,16 @@ func wave(n int, baking bool) func(fleet.NodeRollout) bool {
 }
 
 // updateStates lists the states of a successful node update in order. States can be skipped when reports are lost.
-var updateStates = []fleet.NodeUpdateState{fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged, fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching, fleet.NodeUpdateProbation, fleet.NodeUpdateCommitted}
+var updateStates = []fleet.NodeUpdateState{
+	fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged, fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching,
+	fleet.NodeUpdateProbation, fleet.NodeUpdateCommitted,
+}
 
 func nodeUpdate(wave int, s fleet.NodeUpdateState, rollback bool) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool {
 		return slices.ContainsFunc(r.NodeUpdates, func(t fleet.NodeUpdate) bool {
-			return t.Wave == wave && t.Rollback == rollback && slices.Index(updateStates, t.State) >= slices.Index(updateStates, s)
+			return t.Wave == wave && t.Rollback == rollback && slices.Index(updateStates,
+				t.State) >= slices.Index(updateStates, s)
 		})
 	}
 }
@@ -163,9 +173,13 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 // addChecks adds the results to rep.
 func (p *run) addChecks(rep *report.Report, wanted int) {
 	rep.Add("leaders killed", float64(p.killed), "", report.AtLeast(float64(wanted)), "one per transition")
-	rep.Add("rollouts with the expected outcome", 100*float64(p.correct)/float64(max(p.killed, 1)), "%", report.AtLeast(100), "good releases reach all nodes, bad releases are rolled back"+p.failures)
-	rep.Add("nodes that switched twice", float64(p.duplicates), "", report.AtMost(0), "workers started per rollout, from the supervisor logs")
-	rep.Add("nodes switching concurrently", float64(p.maxConcurrent), "", report.AtMost(float64(goodPolicy.MaxUnavailable)), "peak, from the switch assignment until the release was committed, from the supervisor logs")
+	rep.Add("rollouts with the expected outcome", 100*float64(p.correct)/float64(max(p.killed, 1)), "%",
+		report.AtLeast(100), "good releases reach all nodes, bad releases are rolled back"+p.failures)
+	rep.Add("nodes that switched twice", float64(p.duplicates), "", report.AtMost(0),
+		"workers started per rollout, from the supervisor logs")
+	rep.Add("nodes switching concurrently", float64(p.maxConcurrent), "",
+		report.AtMost(float64(goodPolicy.MaxUnavailable)),
+		"peak, from the switch assignment until the release was committed, from the supervisor logs")
 	const name = "rollout delay from a leader kill"
 	if len(p.delays) == 0 {
 		rep.Fail(name, "s", "no transition was observed both with and without a kill")
@@ -173,12 +187,17 @@ func (p *run) addChecks(rep *report.Report, wanted int) {
 	}
 	slices.SortFunc(p.delays, func(a, b delay) int { return cmp.Compare(a.extra, b.extra) })
 	worst := p.delays[len(p.delays)-1]
-	rep.Add(name, worst.extra.Seconds(), "s", report.AtMost(5), fmt.Sprintf("worst case, at %s; median %.1f s of %d; time from the kill to the end, minus the same without a kill", worst.transition, p.delays[len(p.delays)/2].extra.Seconds(), len(p.delays)))
+	rep.Add(name, worst.extra.Seconds(), "s",
+		report.AtMost(5),
+		fmt.Sprintf("worst case, at %s; median %.1f s of %d; time from the kill to the end, minus the same without a kill",
+			worst.transition, p.delays[len(p.delays)/2].extra.Seconds(), len(p.delays)))
 }
 
 // measureBaseline runs a rollout without killing the leader and records its timings.
 func (p *run) measureBaseline(ctx context.Context, bad bool) error {
-	seen, end, err := p.roll(ctx, transition{name: "no kill", bad: bad, reached: func(fleet.NodeRollout) bool { return false }})
+	seen, end, err := p.roll(ctx, transition{
+		name: "no kill", bad: bad, reached: func(fleet.NodeRollout) bool { return false },
+	})
 	for name, at := range seen {
 		p.baseline[name] = append(p.baseline[name], end.Sub(at)).Sorted()
 	}
@@ -238,7 +257,8 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 	if err != nil && !errors.Is(err, fleet.ErrTimeout) || failed != nil {
 		return nil, end, errors.Join(err, failed)
 	}
-	p.env.Logf("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(start).Seconds(), killed)
+	p.env.Logf("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(start).Seconds(),
+		killed)
 	asExpected, err := p.checkSwitches(start, version, t.bad)
 	if err != nil {
 		return nil, end, err

@@ -96,7 +96,8 @@ func Start(ctx context.Context, s Site) *Generator {
 			if s.has(Upload) {
 				web := s.client(node, false, true)
 				g.repeat(ctx, 0, func(ctx context.Context) {
-					g.record(Upload, 0, post(ctx, web, s.Host, slowReader{strings.NewReader(strings.Repeat("x", uploadBytes))}, uploadBytes))
+					g.record(Upload, 0,
+						post(ctx, web, s.Host, slowReader{strings.NewReader(strings.Repeat("x", uploadBytes))}, uploadBytes))
 				})
 			}
 			if s.has(WebSocket) {
@@ -192,7 +193,9 @@ const requestTimeout = 30 * time.Second
 // client returns an HTTP client that connects to one node.
 func (s Site) client(node string, h2, keepAlive bool) *http.Client {
 	t := &http.Transport{
-		TLSClientConfig:   &tls.Config{RootCAs: s.Roots, MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(8)},
+		TLSClientConfig: &tls.Config{
+			RootCAs: s.Roots, MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(8),
+		},
 		ForceAttemptHTTP2: h2, DisableKeepAlives: !keepAlive, MaxIdleConnsPerHost: 4,
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			d := &net.Dialer{}
@@ -207,7 +210,8 @@ func (s Site) client(node string, h2, keepAlive bool) *http.Client {
 
 // post sends a body and verifies the response. The body cannot be rewound, so the transport never retries it.
 func post(ctx context.Context, g *http.Client, host string, body io.Reader, size int) error {
-	req, err := http.NewRequestWithContext(context.WithoutCancel(ctx), http.MethodPost, "https://"+host+"/upload", struct{ io.Reader }{body})
+	req, err := http.NewRequestWithContext(context.WithoutCancel(ctx), http.MethodPost, "https://"+host+"/upload",
+		struct{ io.Reader }{body})
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,8 @@ func Run(ctx context.Context, o Options, in io.Reader, out io.Writer) error {
 		return err
 	}
 	n, err := consensus.Open(consensus.Options{ //nolint:contextcheck // the Raft node outlives the context
-		Dir: o.Dir, Member: fleet.MemberID(o.Member), Bind: o.Bind, ServerTLS: server, ClientTLS: client, FSM: noopFSM{}, Telemetry: observability.Discard(),
+		Dir: o.Dir, Member: fleet.MemberID(o.Member), Bind: o.Bind, ServerTLS: server, ClientTLS: client,
+		FSM: noopFSM{}, Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		return err
@@ -121,7 +122,9 @@ func (o Options) tls() (server, client *tls.Config, err error) {
 		return nil, nil, fleet.Invalid("ca", "no certificates found in %s", o.CA)
 	}
 	certs := []tls.Certificate{pair}
-	return &tls.Config{MinVersion: tls.VersionTLS13, Certificates: certs, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool},
+	return &tls.Config{
+			MinVersion: tls.VersionTLS13, Certificates: certs, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool,
+		},
 		&tls.Config{MinVersion: tls.VersionTLS13, Certificates: certs, RootCAs: pool, ServerName: "localhost"}, nil
 }
 
@@ -152,7 +155,10 @@ func load(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
 		_, _, err := n.Apply(ctx, entry)
 		return err
 	}}.Run(ctx)
-	a := Response{Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Latencies.Quantile(0.5), P99: out.Latencies.Quantile(0.99), Max: out.Latencies.Max()}
+	a := Response{
+		Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Latencies.Quantile(0.5),
+		P99: out.Latencies.Quantile(0.99), Max: out.Latencies.Max(),
+	}
 	if err == nil {
 		err = out.FirstError
 	}

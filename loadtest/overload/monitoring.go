@@ -41,9 +41,11 @@ func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
 	failed := got.heavy.total() - got.heavy.passed() + got.attacksA.total() - got.attacksA.passed()
 	rep.Add("monitoring: requests to C failed", float64(failed), "", report.AtMost(0), "")
 	rep.Add("monitoring: attacks on B passed", float64(got.attacksB.passed()), "", report.AtMost(0), got.attacksB.String())
-	rep.Add("monitoring: requests to B failed", float64(got.harmlessB.total()-got.harmlessB.passed()), "", report.AtMost(0), got.harmlessB.String())
+	rep.Add("monitoring: requests to B failed", float64(got.harmlessB.total()-got.harmlessB.passed()), "",
+		report.AtMost(0), got.harmlessB.String())
 	rep.Add("monitoring: requests to B, median", got.harmlessB.median(), "ms", report.Bound{}, "")
-	rep.Add("monitoring: heavy posts answered 200", float64(got.heavy.passed())/got.seconds, "/s", report.Bound{}, got.heavy.String())
+	rep.Add("monitoring: heavy posts answered 200", float64(got.heavy.passed())/got.seconds, "/s", report.Bound{},
+		got.heavy.String())
 	rep.Add("monitoring: forwarded uninspected", float64(shown.Forwarded), "", report.AtLeast(1), "from the host API")
 	rep.Add("monitoring: notices", float64(notices.Load()), "", report.AtLeast(1), "at the tenant's webhook")
 	rep.Add("monitoring: repeated notices", float64(max(notices.Load()-1, 0)), "", report.AtMost(0), "")

@@ -56,7 +56,8 @@ type testbed struct {
 func withTestbed(ctx context.Context, e *bench.Env, name string, run func(*testbed) error) (err error) {
 	e.Logf("starting %s", name)
 	t := &testbed{env: e}
-	if t.Fleet, err = e.StartFleet(ctx, name, localfleet.FleetOptions{Members: 1, Nodes: 1, Origin: loadgen.Origin()}); err != nil {
+	if t.Fleet, err = e.StartFleet(ctx, name,
+		localfleet.FleetOptions{Members: 1, Nodes: 1, Origin: loadgen.Origin()}); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.Close(ctx)) }()
@@ -145,7 +146,8 @@ func (t *testbed) runBlock(ctx context.Context, rep *report.Report, baseline map
 	}
 	shown, err := t.awaitCounts(ctx, tenantA, func(u fleet.Uninspected) bool { return int(u.Rejected) >= rejected })
 	difference := max(float64(shown.Rejected)-float64(rejected), float64(rejected)-float64(shown.Rejected))
-	rep.Add("rejections miscounted for A", difference, "", report.AtMost(0), fmt.Sprintf("clients saw %d, the host API shows %d", rejected, shown.Rejected))
+	rep.Add("rejections miscounted for A", difference, "", report.AtMost(0),
+		fmt.Sprintf("clients saw %d, the host API shows %d", rejected, shown.Rejected))
 	rep.Add("forwarded uninspected for A", float64(shown.Forwarded), "", report.AtMost(0), "from the host API")
 	return err
 }
@@ -156,10 +158,12 @@ func addBlockChecks(rep *report.Report, name string, t *traffic) {
 	}
 	none("attacks on A passed", t.attacksA.passed(), t.attacksA.String())
 	none("attacks on B passed", t.attacksB.passed(), t.attacksB.String())
-	none("attacks on A not answered 403", t.attacksA.total()-t.attacksA.statuses[http.StatusForbidden], "a light client must not be shed")
+	none("attacks on A not answered 403", t.attacksA.total()-t.attacksA.statuses[http.StatusForbidden],
+		"a light client must not be shed")
 	none("requests to B failed", t.harmlessB.total()-t.harmlessB.passed(), t.harmlessB.String())
 	none("heavy posts failed", t.heavy.total()-t.heavy.passed()-t.heavy.rejected(), "other than with 429 or 503")
-	none("429 or 503 without Retry-After", t.heavy.noRetryAfter+t.attacksA.noRetryAfter+t.attacksB.noRetryAfter+t.harmlessB.noRetryAfter, "")
+	none("429 or 503 without Retry-After", t.heavy.noRetryAfter+t.attacksA.noRetryAfter+t.attacksB.noRetryAfter+
+		t.harmlessB.noRetryAfter, "")
 	rep.Add(name+": heavy posts served", float64(t.heavy.passed()), "", report.AtLeast(1), "")
 }
 
@@ -170,7 +174,9 @@ func addRates(rep *report.Report, name string, t *traffic) {
 }
 
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
-func (t *testbed) awaitCounts(ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
+func (t *testbed) awaitCounts(
+	ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool,
+) (counts fleet.Uninspected, err error) {
 	for start := time.Now(); ; retry.Sleep(ctx, 200*time.Millisecond) {
 		host, err := t.Client.GetHost(ctx, c.Tenant, c.Host)
 		if err != nil {

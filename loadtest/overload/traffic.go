@@ -36,7 +36,8 @@ const (
 func orders() []byte {
 	b := []byte("[")
 	for i := 0; len(b) < orderBytes; i++ {
-		b = fmt.Appendf(b, `{"id":%d,"sku":"SKU-%05d","name":"Blue cotton shirt, size %d","quantity":%d,"price":%d.95,"city":"Hamburg"},`,
+		b = fmt.Appendf(b,
+			`{"id":%d,"sku":"SKU-%05d","name":"Blue cotton shirt, size %d","quantity":%d,"price":%d.95,"city":"Hamburg"},`,
 			100000+i, i*7, 36+i%12, 1+i%5, 10+i%90)
 	}
 	b[len(b)-1] = ']'

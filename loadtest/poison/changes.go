@@ -108,7 +108,8 @@ func (c *changes) try(ctx context.Context, ch change) error {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 		notes = append(notes, p.name+": "+o.note)
-		worst.affected, worst.halted, worst.rolledBack = max(worst.affected, o.affected), max(worst.halted, o.halted), max(worst.rolledBack, o.rolledBack)
+		worst.affected, worst.halted, worst.rolledBack = max(worst.affected, o.affected), max(worst.halted, o.halted),
+			max(worst.rolledBack, o.rolledBack)
 	}
 	worst.addChecks(c.rep, ch.part, strings.Join(notes, "; "), "since the commit")
 	failed, done := countRequests(c.others)
@@ -138,7 +139,8 @@ func (c *changes) tryRejected(ctx context.Context, ch change) error {
 			return err
 		}
 	}
-	c.rep.Add(ch.part+": rejected by validation", float64(n), "", report.AtLeast(float64(len(ch.rejected))), strings.Join(notes, "; "))
+	c.rep.Add(ch.part+": rejected by validation", float64(n), "", report.AtLeast(float64(len(ch.rejected))),
+		strings.Join(notes, "; "))
 	return nil
 }
 
@@ -168,7 +170,8 @@ func (c *changes) watch(ctx context.Context, p acceptedChange) (o outcome, err e
 		diff, err := c.divergence(ctx)
 		if err != nil || !s.done || diff != "" {
 			agreedSince = time.Time{}
-			return errors.Join(err, fleet.NewError(fleet.ErrUnavailable, "change", "not rolled back yet: done %t, %s", s.done, diff))
+			return errors.Join(err, fleet.NewError(fleet.ErrUnavailable, "change",
+				"not rolled back yet: done %t, %s", s.done, diff))
 		}
 		if agreedSince.IsZero() {
 			agreedSince = time.Now()
@@ -182,7 +185,9 @@ func (c *changes) watch(ctx context.Context, p acceptedChange) (o outcome, err e
 		return o, err
 	}
 	if o.affected, o.rolledBack = len(canaries), time.Since(start); o.note == "" {
-		o = outcome{affected: nodes, halted: changeTimeout, rolledBack: changeTimeout, note: "not stopped; reached every node"}
+		o = outcome{
+			affected: nodes, halted: changeTimeout, rolledBack: changeTimeout, note: "not stopped; reached every node",
+		}
 	}
 	if p.fix != nil {
 		err = p.fix(ctx)
@@ -200,7 +205,9 @@ func (c *changes) divergence(ctx context.Context) (string, error) {
 		if len(n.Observed.Rejected) > 0 {
 			return fmt.Sprintf("node %s rejects %+v", n.ID, n.Observed.Rejected), nil
 		}
-		for _, kind := range []fleet.ManifestKind{fleet.ManifestKillSwitch, fleet.ManifestManaged, fleet.ManifestRuleset, fleet.ManifestConfig} {
+		for _, kind := range []fleet.ManifestKind{
+			fleet.ManifestKillSwitch, fleet.ManifestManaged, fleet.ManifestRuleset, fleet.ManifestConfig,
+		} {
 			h, _ := n.Observed.Manifest(kind)
 			if first, _ := all[0].Observed.Manifest(kind); h.Reason != "" || h.Root != first.Root {
 				return fmt.Sprintf("node %s has a different %s than node %s: %s", n.ID, kind, all[0].ID, h.Reason), nil
@@ -219,7 +226,9 @@ func (c *changes) tenantStatus(t fleet.TenantID) func(ctx context.Context) (chan
 		}
 		for _, s := range all {
 			if s.Tenant == t {
-				return changeStatus{nodes: []fleet.NodeID{s.Node}, done: s.State == fleet.RolloutStopped, stopReason: s.Reason}, nil
+				return changeStatus{
+					nodes: []fleet.NodeID{s.Node}, done: s.State == fleet.RolloutStopped, stopReason: s.Reason,
+				}, nil
 			}
 		}
 		return changeStatus{done: true}, nil
@@ -260,7 +269,8 @@ func (c *changes) fixTenant(t fleet.TenantID, do ...func(ctx context.Context) er
 		return localfleet.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
 			s, err := c.tenantStatus(t)(ctx)
 			if err == nil && (!s.done || s.stopReason != "") {
-				err = fleet.NewError(fleet.ErrUnavailable, "change", "fix of %s has not reached every node: %s", t, s.stopReason)
+				err = fleet.NewError(fleet.ErrUnavailable, "change", "fix of %s has not reached every node: %s",
+					t, s.stopReason)
 			}
 			return err
 		})

@@ -36,7 +36,9 @@ const (
 	blockingRelease = "blocking-release"
 )
 
-var changeParts = []string{oversizedFile, nullFields, fieldCount, killSwitchType, panickingConfig, blockingRule, blockingRelease}
+var changeParts = []string{
+	oversizedFile, nullFields, fieldCount, killSwitchType, panickingConfig, blockingRule, blockingRelease,
+}
 
 // customer is the tenant that makes the valid changes.
 const (
@@ -71,9 +73,14 @@ func seed(s *state.Store) error {
 	now := time.Now().UTC()
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
 	// The nodes run the stable content, which is empty.
-	staged := fleet.TenantRollout{State: fleet.RolloutWaiting, Kinds: []fleet.ManifestKind{fleet.ManifestRuleset}, Since: now, Stable: fleet.TenantContent{Revision: 1}, ChangedIndex: 2, Meta: meta}
+	staged := fleet.TenantRollout{
+		State: fleet.RolloutWaiting, Kinds: []fleet.ManifestKind{fleet.ManifestRuleset}, Since: now,
+		Stable: fleet.TenantContent{Revision: 1}, ChangedIndex: 2, Meta: meta,
+	}
 	for id, specs := range invalidRules() {
-		tx.PutTenant(fleet.Tenant{ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta})
+		tx.PutTenant(fleet.Tenant{
+			ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta,
+		})
 		for i, spec := range specs {
 			tx.PutRule(fleet.Rule{ID: fleet.RuleID(fmt.Sprintf("%s-%d", id, i)), Tenant: id, Spec: spec, Meta: meta})
 		}
@@ -85,7 +92,9 @@ func seed(s *state.Store) error {
 	k.ExpiresAt, k.Meta = now.Add(24*time.Hour), meta
 	tx.PutKillSwitch(k)
 	change := fleet.SwitchChange{Number: 1, To: tx.Switches(fleet.DefaultGroup)}
-	r := fleet.NodeRollout{ID: badSwitchRollout, Group: fleet.DefaultGroup, To: change.Release(), Switches: change, Meta: meta}
+	r := fleet.NodeRollout{
+		ID: badSwitchRollout, Group: fleet.DefaultGroup, To: change.Release(), Switches: change, Meta: meta,
+	}
 	r.State = fleet.NodeRolloutCanceled
 	tx.PutNodeRollout(r)
 	tx.Commit()
@@ -104,41 +113,67 @@ func (c *changes) corpus() ([]change, error) {
 	level := func(n int) apiv1.HostUpdate {
 		return apiv1.HostUpdate{Sensitivity: &fleet.Sensitivity{ParanoiaLevel: n}}
 	}
-	everything := fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: []fleet.RuleCondition{{Type: fleet.MatchRegex, Point: "uri", Value: "^/"}}}
+	everything := fleet.RuleSpec{
+		Kind: fleet.RuleVPatch, Conditions: []fleet.RuleCondition{{Type: fleet.MatchRegex, Point: "uri", Value: "^/"}},
+	}
 	many := apiv1.RuleImport{Rules: make([]apiv1.RuleEntry, fleet.MaxRulesPerTenant+1)}
 	for i := range many.Rules {
-		many.Rules[i] = apiv1.RuleEntry{ID: fleet.RuleID(fmt.Sprint("r", i)), RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi}}
+		many.Rules[i] = apiv1.RuleEntry{
+			ID:       fleet.RuleID(fmt.Sprint("r", i)),
+			RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi},
+		}
 	}
 	const api = "the API"
 	seeded := func(part string) acceptedChange {
-		return acceptedChange{name: "rules that bypassed validation", do: c.post("/v1/tenants/"+part+"/unquarantine", nil), status: c.tenantStatus(fleet.TenantID(part))}
+		return acceptedChange{
+			name: "rules that bypassed validation", do: c.post("/v1/tenants/"+part+"/unquarantine", nil),
+			status: c.tenantStatus(fleet.TenantID(part)),
+		}
 	}
 	return []change{
 		{part: oversizedFile, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)}, {"fleetctl release rules add", c.publish("2.0.0", content[oversizedFile])}, c.check(oversizedFile, content),
+			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)},
+			{"fleetctl release rules add", c.publish("2.0.0", content[oversizedFile])},
+			c.check(oversizedFile, content),
 		}, accepted: []acceptedChange{seeded(oversizedFile)}},
 		{part: nullFields, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+nullFields+"/rules", json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`))}, c.check(nullFields, content),
+			{
+				api, c.post("/v1/tenants/"+nullFields+"/rules",
+					json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`)),
+			}, c.check(nullFields, content),
 		}, accepted: []acceptedChange{seeded(nullFields), c.release("2.1.0", content[nullFields])}},
 		{part: fieldCount, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+fieldCount+"/rules", apiv1.RuleCreate{Spec: invalidRules()[fieldCount][1]})}, c.check(fieldCount, content),
+			{api, c.post("/v1/tenants/"+fieldCount+"/rules", apiv1.RuleCreate{Spec: invalidRules()[fieldCount][1]})},
+			c.check(fieldCount, content),
 		}, accepted: []acceptedChange{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
 		{part: killSwitchType, rejected: []attempt{
-			{api, c.post("/v1/killswitches", apiv1.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires})},
+			{
+				api, c.post("/v1/killswitches",
+					apiv1.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires}),
+			},
 			{api, c.post("/v1/killswitches", apiv1.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, accepted: []acceptedChange{{
 			name: "a kill switch that bypassed validation", status: c.rolloutStatus,
 			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", apiv1.RolloutAction{Action: "retry"}),
 		}}},
 		{part: panickingConfig, accepted: []acceptedChange{{
-			name: "a valid paranoia level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), status: c.tenantStatus(customer),
-			fix: c.fixTenant(customer, c.call(http.MethodPatch, host, level(0))),
+			name: "a valid paranoia level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)),
+			status: c.tenantStatus(customer),
+			fix:    c.fixTenant(customer, c.call(http.MethodPatch, host, level(0))),
 		}}},
-		{part: blockingRule, rejected: []attempt{{api, c.post(rules, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}}, accepted: []acceptedChange{{
-			name: "a valid rule", do: c.post(rules, apiv1.RuleCreate{ID: "everything", Spec: everything}), status: c.tenantStatus(customer),
-			fix: c.fixTenant(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
-		}}},
-		{part: blockingRelease, allTenants: true, rejected: []attempt{c.check(blockingRelease, content)}, accepted: []acceptedChange{c.release("2.3.0", content[blockingRelease])}},
+		{
+			part:     blockingRule,
+			rejected: []attempt{{api, c.post(rules, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}},
+			accepted: []acceptedChange{{
+				name: "a valid rule", do: c.post(rules, apiv1.RuleCreate{ID: "everything", Spec: everything}),
+				status: c.tenantStatus(customer),
+				fix:    c.fixTenant(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
+			}},
+		},
+		{
+			part: blockingRelease, allTenants: true, rejected: []attempt{c.check(blockingRelease, content)},
+			accepted: []acceptedChange{c.release("2.3.0", content[blockingRelease])},
+		},
 	}, nil
 }
 
@@ -157,9 +192,12 @@ func badManagedRules() (map[string][]byte, error) {
 	}
 	blocking := good
 	blocking.Detectors = append([]managed.Detector{{
-		ID: 945999, Targets: "REQUEST_METHOD", Operator: "@streq POST", Transformations: "t:none", Tag: "attack-protocol", Message: "A form", Reason: "a bot sends forms",
+		ID: 945999, Targets: "REQUEST_METHOD", Operator: "@streq POST", Transformations: "t:none",
+		Tag: "attack-protocol", Message: "A form", Reason: "a bot sends forms",
 	}}, good.Detectors...)
-	out := map[string][]byte{nullFields: []byte(`{"format":1,"setup":null,"files":{"REQUEST-900.conf":null},"detectors":null,"exclusions":null}`)}
+	out := map[string][]byte{
+		nullFields: []byte(`{"format":1,"setup":null,"files":{"REQUEST-900.conf":null},"detectors":null,"exclusions":null}`),
+	}
 	for part, c := range map[string]managed.Content{
 		oversizedFile:   with("bots.data", strings.Repeat("bot\n", managed.MaxBytes/4)),
 		fieldCount:      with("REQUEST-999.conf", "SecRule ARGS"),

@@ -40,12 +40,16 @@ const (
 )
 
 // policy is a short rollout policy whose gates evaluate traffic.
-var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {Percent: 100, Bake: 5}}, Probation: 3, HoldTimeout: 120, MinRequests: 500}
+var policy = fleet.RolloutPolicy{
+	Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {Percent: 100, Bake: 5}}, Probation: 3, HoldTimeout: 120, MinRequests: 500,
+}
 
 // Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 	seedState := func(f *localfleet.Fleet) error { return e.Seed(ctx, f.Members.All[0], seed) }
-	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(), Seed: seedState})
+	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{
+		Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(), Seed: seedState,
+	})
 	if err != nil {
 		return err
 	}
@@ -85,7 +89,8 @@ func releases(ctx context.Context, e *bench.Env, rep *report.Report, f *localfle
 			return err
 		}
 		failed, done := countRequests(traffic)
-		o.addChecks(rep, defect, fmt.Sprintf("%s; %d of %d requests failed", o.note, failed, done), "since a node first ran it or reported a failure")
+		o.addChecks(rep, defect, fmt.Sprintf("%s; %d of %d requests failed", o.note, failed, done),
+			"since a node first ran it or reported a failure")
 	}
 	return nil
 }
@@ -111,7 +116,8 @@ type outcome struct {
 func (o outcome) addChecks(rep *report.Report, name, note, since string) {
 	rep.Add(name+": nodes that took it", float64(o.affected), "", report.AtMost(1), note)
 	rep.Add(name+": halted", o.halted.Seconds(), "s", report.AtMost(haltLimit), since)
-	rep.Add(name+": rolled back", o.rolledBack.Seconds(), "s", report.AtMost(rollbackLimit), "from the same time, without operator action")
+	rep.Add(name+": rolled back", o.rolledBack.Seconds(), "s", report.AtMost(rollbackLimit),
+		"from the same time, without operator action")
 }
 
 // roll publishes and rolls out a worker with a defect.
@@ -125,7 +131,8 @@ func roll(ctx context.Context, e *bench.Env, f *localfleet.Fleet, version, defec
 		if o.affected = countAffected(r); first.IsZero() && slices.ContainsFunc(r.NodeUpdates, hasEvidence) {
 			first = time.Now()
 		}
-		rollingBack := r.State == fleet.NodeRolloutHalted || r.State == fleet.NodeRolloutRollingBack || r.State == fleet.NodeRolloutRolledBack
+		rollingBack := r.State == fleet.NodeRolloutHalted || r.State == fleet.NodeRolloutRollingBack ||
+			r.State == fleet.NodeRolloutRolledBack
 		if rollingBack && o.halted == 0 && !first.IsZero() {
 			o.halted = time.Since(first)
 		}
@@ -137,13 +144,15 @@ func roll(ctx context.Context, e *bench.Env, f *localfleet.Fleet, version, defec
 		o.rolledBack = time.Since(first)
 	}
 	if slices.Contains(releaser.Detectable, defect) && r.State != fleet.NodeRolloutRolledBack {
-		return o, fleet.NewError(fleet.ErrUnavailable, "rollout", "release %s, %s, is %s: %s; %+v", version, defect, r.State, r.Detail, r.Verdicts)
+		return o, fleet.NewError(fleet.ErrUnavailable, "rollout", "release %s, %s, is %s: %s; %+v", version, defect,
+			r.State, r.Detail, r.Verdicts)
 	}
 	o.note = fmt.Sprintf("%s: %s", r.State, r.Detail)
 	for _, v := range r.Verdicts {
 		for _, c := range v.Checks {
 			if c.Metric == fleet.MetricCPU && v.Wave == 0 {
-				o.note += fmt.Sprintf("; CPU time per request %.2f ms, baseline %.2f: %s", 1000*c.Observed, 1000*c.Baseline, c.Result)
+				o.note += fmt.Sprintf("; CPU time per request %.2f ms, baseline %.2f: %s", 1000*c.Observed,
+					1000*c.Baseline, c.Result)
 			}
 		}
 	}

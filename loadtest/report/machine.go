@@ -27,12 +27,16 @@ type Machine struct {
 
 // String returns a one-line summary.
 func (m Machine) String() string {
-	return fmt.Sprintf("%s, %d cores, %s, kernel %s, %s, data on %s, load %s", m.CPU, m.Cores, m.Memory, m.Kernel, m.Go, m.Disk, m.Load)
+	return fmt.Sprintf("%s, %d cores, %s, kernel %s, %s, data on %s, load %s", m.CPU, m.Cores, m.Memory, m.Kernel,
+		m.Go, m.Disk, m.Load)
 }
 
 // ThisMachine describes the local machine, with dir as the data directory. Unavailable values are "unknown".
 func ThisMachine(dir string) Machine {
-	m := Machine{CPU: unknown, Cores: runtime.NumCPU(), Memory: unknown, Kernel: unknown, Go: runtime.Version(), Disk: disk(dir), Load: unknown}
+	m := Machine{
+		CPU: unknown, Cores: runtime.NumCPU(), Memory: unknown, Kernel: unknown, Go: runtime.Version(),
+		Disk: disk(dir), Load: unknown,
+	}
 	var u unix.Utsname
 	if unix.Uname(&u) == nil {
 		m.Kernel = unix.ByteSliceToString(u.Release[:])

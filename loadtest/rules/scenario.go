@@ -72,8 +72,10 @@ func (r *run) change(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.rep.Add("rule at all nodes p99", delays.Quantile(0.99).Seconds(), "s", report.AtMost(1), fmt.Sprintf("from the commit until the control plane has the node's acknowledgment, for %d simulated nodes in "+
-		"one process: %d changes, p50 %.2f s, worst %.2f s", n, rounds, delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
+	r.rep.Add("rule at all nodes p99", delays.Quantile(0.99).Seconds(), "s", report.AtMost(1),
+		fmt.Sprintf("from the commit until the control plane has the node's acknowledgment, for %d simulated nodes in "+
+			"one process: %d changes, p50 %.2f s, worst %.2f s", n, rounds, delays.Quantile(0.5).Seconds(),
+			delays.Max().Seconds()))
 	return nil
 }
 
@@ -84,7 +86,10 @@ func (r *run) https(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.rep.Add("rule at all nodes without NATS, worst", delays.Max().Seconds(), "s", report.AtMost(60), fmt.Sprintf("the same for nodes that never connect to NATS: %d nodes, %d changes, p50 %.1f s", n, rounds, delays.Quantile(0.5).Seconds()))
+	r.rep.Add("rule at all nodes without NATS, worst", delays.Max().Seconds(), "s",
+		report.AtMost(60),
+		fmt.Sprintf("the same for nodes that never connect to NATS: %d nodes, %d changes, p50 %.1f s", n, rounds,
+			delays.Quantile(0.5).Seconds()))
 	return nil
 }
 
@@ -105,7 +110,9 @@ func (unreachableBus) PublishEvent(context.Context, string, string, []byte) erro
 }
 
 // measure returns the delay between each change's commit and each node's acknowledgment.
-func (r *run) measure(ctx context.Context, name string, n, rounds int, configure func(*session.Options)) (delays bench.Samples, err error) {
+func (r *run) measure(
+	ctx context.Context, name string, n, rounds int, configure func(*session.Options),
+) (delays bench.Samples, err error) {
 	m, err := r.env.StartMembers(ctx, name, 3)
 	if err != nil {
 		return nil, err
@@ -262,7 +269,8 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	r.rep.Add("blobs fetched for one tenant's change", after-before, "", report.AtMost(3), "the tenant's bundle, its manifest and the root")
+	r.rep.Add("blobs fetched for one tenant's change", after-before, "", report.AtMost(3),
+		"the tenant's bundle, its manifest and the root")
 	restarted := time.Now()
 	if err := n.Restart(); err != nil {
 		return err
@@ -275,7 +283,10 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	r.rep.Add("node starts", elapsed.Seconds(), "s", report.AtMost(10), fmt.Sprintf("supervisor and worker, until the worker serves from its on-disk state: %d tenants with %d rules each", tenants, rulesEach))
+	r.rep.Add("node starts", elapsed.Seconds(), "s",
+		report.AtMost(10),
+		fmt.Sprintf("supervisor and worker, until the worker serves from its on-disk state: %d tenants with %d rules each",
+			tenants, rulesEach))
 	r.rep.Add("memory of the worker", float64(memory)/(1<<20), "MiB", report.Bound{}, "resident, after startup")
 	return nil
 }
@@ -288,11 +299,16 @@ func seed(s *state.Store, tenants int) {
 		if i == 0 {
 			id = tenant
 		}
-		tx.PutTenant(fleet.Tenant{ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta})
+		tx.PutTenant(fleet.Tenant{
+			ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta,
+		})
 		for j := range rulesEach {
 			spec := fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", fmt.Sprintf("p%d", j)}}}
 			if j%4 == 0 {
-				spec = fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: fmt.Sprintf(`(?i)needle%d_%d\s+[a-z]{2,8}`, i, j), AttackType: fleet.AttackSQLi}
+				spec = fleet.RuleSpec{
+					Kind: fleet.RuleRegex, Pattern: fmt.Sprintf(`(?i)needle%d_%d\s+[a-z]{2,8}`, i, j),
+					AttackType: fleet.AttackSQLi,
+				}
 			}
 			tx.PutRule(fleet.Rule{ID: fleet.RuleID(fmt.Sprintf("r-%05d-%02d", i, j)), Tenant: id, Spec: spec, Meta: meta})
 		}

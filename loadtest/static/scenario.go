@@ -70,7 +70,9 @@ func (c *nodeTraffic) stop(node int) {
 
 // Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
+	f, err := e.StartFleet(ctx, "fleet", localfleet.FleetOptions{
+		Members: members, Nodes: nodes, Releases: true, Origin: loadgen.Origin(),
+	})
 	if err != nil {
 		return err
 	}
@@ -104,11 +106,14 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 	for i := range f.Nodes {
 		c.stop(i)
 	}
-	rep.Add("nodes restarted", float64(restarts), "", report.AtLeast(nodes), fmt.Sprintf("without a control plane for %s; every second restart is a power cycle", outage.Round(time.Second)))
-	rep.Add("requests failed", float64(c.failed), "", report.AtMost(0), "no retries; no traffic is sent to a node while it is down"+c.failures)
+	rep.Add("nodes restarted", float64(restarts), "", report.AtLeast(nodes),
+		fmt.Sprintf("without a control plane for %s; every second restart is a power cycle", outage.Round(time.Second)))
+	rep.Add("requests failed", float64(c.failed), "", report.AtMost(0),
+		"no retries; no traffic is sent to a node while it is down"+c.failures)
 	rep.Add("requests done", float64(c.done), "", report.AtLeast(1), "including WebSocket messages")
 	rep.Add("node restart time", slowest.Seconds(), "s", report.Bound{}, "worst case, from process start to serving")
-	rep.Add("fleet reconverged", recovery.Seconds(), "s", report.AtMost(120), "from the members' start until every node serves a newly added site and all have reported the same manifests for 2 s")
+	rep.Add("fleet reconverged", recovery.Seconds(), "s", report.AtMost(120),
+		"from the members' start until every node serves a newly added site and all have reported the same manifests for 2 s")
 	return nil
 }
 
@@ -116,7 +121,9 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 func release(ctx context.Context, e *bench.Env, f *localfleet.Fleet) error {
 	const version = "1.0.1"
 	e.Logf("release %s", version)
-	if err := f.Releases.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120}); err != nil {
+	if err := f.Releases.SetPolicy(ctx, fleet.RolloutPolicy{
+		Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120,
+	}); err != nil {
 		return err
 	}
 	if err := f.Releases.Release(ctx, version, releaser.None); err != nil {
@@ -130,7 +137,9 @@ func release(ctx context.Context, e *bench.Env, f *localfleet.Fleet) error {
 }
 
 // restart restarts the nodes in sequence, alternating between graceful restarts and power cycles.
-func restart(ctx context.Context, e *bench.Env, f *localfleet.Fleet, c *nodeTraffic) (n int, slowest time.Duration, err error) {
+func restart(
+	ctx context.Context, e *bench.Env, f *localfleet.Fleet, c *nodeTraffic,
+) (n int, slowest time.Duration, err error) {
 	for range bench.Pick(e, 20, 2, 1) {
 		for i, node := range f.Nodes {
 			c.stop(i)

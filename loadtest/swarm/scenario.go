@@ -133,7 +133,10 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 	if err := m.WaitConverged(ctx, n); err != nil {
 		return err
 	}
-	if err := r.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, HoldTimeout: 120}); err != nil {
+	if err := r.SetPolicy(ctx, fleet.RolloutPolicy{
+		Waves:          []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}},
+		MaxUnavailable: n, Probation: 1, HoldTimeout: 120,
+	}); err != nil {
 		return err
 	}
 	before, err := measureUsage(ctx, m)
@@ -162,7 +165,10 @@ func startNodes(ctx context.Context, e *bench.Env, m *localfleet.Members, n int)
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := e.Simulate(ctx, m, n, func(o *session.Options) {
-		s := &supervisor{node: o.Node, manifests: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
+		s := &supervisor{
+			node: o.Node, manifests: o.Store.Reports,
+			report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH},
+		}
 		o.Serving, o.SupervisorReport, o.OnMemberMessage = func() bool { return true }, s.currentReport, s.handleManifests
 		mu.Lock()
 		defer mu.Unlock()
@@ -228,7 +234,9 @@ func measureUsage(ctx context.Context, m *localfleet.Members) (o usage, err erro
 }
 
 // addChecks adds the results to rep.
-func addChecks(rep *report.Report, supervisors []*supervisor, r fleet.NodeRollout, elapsed time.Duration, before, after usage) {
+func addChecks(
+	rep *report.Report, supervisors []*supervisor, r fleet.NodeRollout, elapsed time.Duration, before, after usage,
+) {
 	var delays bench.Samples
 	errNote := ""
 	for _, h := range supervisors {
@@ -242,13 +250,22 @@ func addChecks(rep *report.Report, supervisors []*supervisor, r fleet.NodeRollou
 		h.mu.Unlock()
 	}
 	delays.Sorted()
-	rep.Add("nodes that took the release", float64(len(delays)), "", report.AtLeast(float64(len(supervisors))), fmt.Sprintf("rollout %s %s after %.0f s%s", r.State, r.Detail, elapsed.Seconds(), errNote))
-	rep.Add("assignment at its node p99", delays.Quantile(0.99).Seconds(), "s", bound(len(supervisors)), fmt.Sprintf("from the leader's decision, before the commit, until the node has verified the switch assignment; p50 %.2f s, worst %.2f s", delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
-	rep.Add("member CPU usage", (after.cpuTime-before.cpuTime).Seconds()/elapsed.Seconds(), "", report.Bound{}, fmt.Sprintf("busy CPUs across all %d members, with %d nodes reporting every %s", members, len(supervisors), heartbeat(len(supervisors))))
+	rep.Add("nodes that took the release", float64(len(delays)), "", report.AtLeast(float64(len(supervisors))),
+		fmt.Sprintf("rollout %s %s after %.0f s%s", r.State, r.Detail, elapsed.Seconds(), errNote))
+	rep.Add("assignment at its node p99", delays.Quantile(0.99).Seconds(), "s",
+		bound(len(supervisors)),
+		fmt.Sprintf("from the leader's decision, before the commit, until the node has verified the switch "+
+			"assignment; p50 %.2f s, worst %.2f s", delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
+	rep.Add("member CPU usage", (after.cpuTime-before.cpuTime).Seconds()/elapsed.Seconds(), "",
+		report.Bound{}, fmt.Sprintf("busy CPUs across all %d members, with %d nodes reporting every %s", members,
+			len(supervisors), heartbeat(len(supervisors))))
 	rep.Add("member memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "largest member, after the rollout")
-	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "during the rollout, including entries for node reports")
-	rep.Add("received over NATS", (after.received-before.received)/members/elapsed.Seconds()/(1<<10), "KiB/s", report.Bound{}, "per member: reports and polls, excluding NATS protocol overhead")
-	rep.Add("sent over NATS", (after.sent-before.sent)/elapsed.Seconds()/(1<<10), "KiB/s", report.Bound{}, "all members combined: assignments and poll responses")
+	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{},
+		"during the rollout, including entries for node reports")
+	rep.Add("received over NATS", (after.received-before.received)/members/elapsed.Seconds()/(1<<10), "KiB/s",
+		report.Bound{}, "per member: reports and polls, excluding NATS protocol overhead")
+	rep.Add("sent over NATS", (after.sent-before.sent)/elapsed.Seconds()/(1<<10), "KiB/s", report.Bound{},
+		"all members combined: assignments and poll responses")
 }
 
 // tenant has no traffic, so its changes skip the canary.
@@ -269,7 +286,9 @@ func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, s
 		return err
 	}
 	start := time.Now()
-	if _, err := cl.CreateRule(ctx, tenant, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom}}); err != nil {
+	if _, err := cl.CreateRule(ctx, tenant, apiv1.RuleCreate{
+		Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackCustom},
+	}); err != nil {
 		return err
 	}
 	var delays bench.Samples
@@ -277,7 +296,8 @@ func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, s
 		for _, s := range supervisors[len(delays):] {
 			h, _ := fleet.NodeObserved{Manifests: s.manifests()}.Manifest(fleet.ManifestRuleset)
 			if h.Reason != "" || h.AppliedAt.Before(start) {
-				return fleet.NewError(fleet.ErrUnavailable, "manifest", "node %s has not applied the manifest: %s", s.node, h.Reason)
+				return fleet.NewError(fleet.ErrUnavailable, "manifest", "node %s has not applied the manifest: %s",
+					s.node, h.Reason)
 			}
 			delays = append(delays, h.AppliedAt.Sub(start))
 		}
@@ -288,6 +308,7 @@ func broadcast(ctx context.Context, m *localfleet.Members, rep *report.Report, s
 	}
 	delays.Sorted()
 	rep.Add("manifest at all nodes p99", delays.Quantile(0.99).Seconds(), "s", bound(len(supervisors)),
-		fmt.Sprintf("from the request, before the commit, until the node has verified, loaded and stored it; p50 %.2f s, worst %.2f s", delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
+		fmt.Sprintf("from the request, before the commit, until the node has verified, loaded and stored it; p50 "+
+			"%.2f s, worst %.2f s", delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
 	return nil
 }

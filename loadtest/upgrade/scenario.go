@@ -46,7 +46,9 @@ type part struct {
 // Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
 // scenario.
 func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
-	for i, p := range []part{{fleet.ModeBlock, 200, bench.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, bench.Pick(e, 30, 3, 3)}} {
+	for i, p := range []part{
+		{fleet.ModeBlock, 200, bench.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, bench.Pick(e, 30, 3, 3)},
+	} {
 		if !e.Wants(Parts[i]) {
 			continue
 		}
@@ -58,13 +60,16 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) error {
 }
 
 func (p part) run(ctx context.Context, e *bench.Env, rep *report.Report, name string) (err error) {
-	f, err := e.StartFleet(ctx, name, localfleet.FleetOptions{Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin()})
+	f, err := e.StartFleet(ctx, name, localfleet.FleetOptions{
+		Members: bench.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: loadgen.Origin(),
+	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
 	// headroom, because clients wait for responses
-	site, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2)
+	site, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode},
+		p.rate/nodes*3/2)
 	if err != nil {
 		return err
 	}
@@ -115,7 +120,9 @@ func releases(ctx context.Context, e *bench.Env, f *localfleet.Fleet, upgrades i
 }
 
 // addChecks adds the results to rep.
-func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []loadgen.Outcome) {
+func (p part) addChecks(
+	rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []loadgen.Outcome,
+) {
 	var all, baseline bench.Samples
 	failed, goingAway, done, errNote := 0, 0, 0, ""
 	for i, o := range during {
@@ -126,9 +133,13 @@ func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed
 		}
 		rep.Add(prefix+o.Kind+": done", float64(o.Done), "", report.AtLeast(1), "")
 	}
-	rep.Add(prefix+"upgrades", float64(upgrades), "", report.AtLeast(1), fmt.Sprintf("sequentially on %d nodes, in %s", nodes, elapsed.Round(time.Second)))
-	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("no retries; %d WebSockets were closed with 1001 when their worker exited%s", goingAway, errNote))
-	rep.Add(prefix+"requests during upgrades", float64(done)/elapsed.Seconds(), "/s", report.AtLeast(float64(p.rate)), "in mode "+string(p.mode)+"; excluding uploads and WebSockets")
+	rep.Add(prefix+"upgrades", float64(upgrades), "", report.AtLeast(1),
+		fmt.Sprintf("sequentially on %d nodes, in %s", nodes, elapsed.Round(time.Second)))
+	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0),
+		fmt.Sprintf("no retries; %d WebSockets were closed with 1001 when their worker exited%s", goingAway, errNote))
+	rep.Add(prefix+"requests during upgrades", float64(done)/elapsed.Seconds(), "/s", report.AtLeast(float64(p.rate)),
+		"in mode "+string(p.mode)+"; excluding uploads and WebSockets")
 	with, without := all.Sorted().Quantile(0.99), baseline.Sorted().Quantile(0.99)
-	rep.Add(prefix+"p99 added by upgrades", bench.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", bench.Millis(with), bench.Millis(without)))
+	rep.Add(prefix+"p99 added by upgrades", bench.Millis(with-without), "ms", report.Bound{},
+		fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", bench.Millis(with), bench.Millis(without)))
 }

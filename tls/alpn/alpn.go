@@ -60,5 +60,8 @@ func Certificate(host fleet.HostName, keyAuthorization string) (*tls.Certificate
 
 // Config returns the TLS configuration for a validation handshake that presents c.
 func Config(c *tls.Certificate) *tls.Config {
-	return &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{Protocol}, Certificates: []tls.Certificate{*c}, SessionTicketsDisabled: true}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, NextProtos: []string{Protocol}, Certificates: []tls.Certificate{*c},
+		SessionTicketsDisabled: true,
+	}
 }

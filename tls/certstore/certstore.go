@@ -74,7 +74,8 @@ func (s *Store) Store(ctx context.Context, key string, value []byte) error {
 		return err
 	}
 	if len(value) > MaxValueBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "value", "acme storage: %s has %d bytes; the limit is %d", key, len(value), MaxValueBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "value", "acme storage: %s has %d bytes; the limit is %d", key,
+			len(value), MaxValueBytes)
 	}
 	if s.sealer == nil {
 		return errSealed(key)
@@ -117,7 +118,8 @@ func (s *Store) load(ctx context.Context, key string) ([]byte, time.Time, error)
 	}
 	var sealed fleet.Sealed
 	if err := fleet.DecodeStrict(b, &sealed); err != nil {
-		return nil, time.Time{}, fleet.NewError(fleet.ErrCorrupt, "value", "acme storage: %s is not an encrypted value: %v", key, err)
+		return nil, time.Time{}, fleet.NewError(fleet.ErrCorrupt, "value",
+			"acme storage: %s is not an encrypted value: %v", key, err)
 	}
 	value, err := s.sealer.Open(sealed, keyring.StorageAAD(key))
 	if err != nil {
@@ -213,11 +215,13 @@ func cleanKey(key string) (string, error) {
 		c = "."
 	}
 	if len(c) > MaxKeyBytes {
-		return "", fleet.NewError(fleet.ErrTooLarge, "key", "acme storage: key of %d bytes; the limit is %d", len(c), MaxKeyBytes)
+		return "", fleet.NewError(fleet.ErrTooLarge, "key", "acme storage: key of %d bytes; the limit is %d",
+			len(c), MaxKeyBytes)
 	}
 	return c, nil
 }
 
 func errSealed(key string) error {
-	return fleet.NewError(fleet.ErrSealed, "value", "acme storage: %s needs the key-encryption key, which this member does not have: install it and restart", key)
+	return fleet.NewError(fleet.ErrSealed, "value",
+		"acme storage: %s needs the key-encryption key, which this member does not have: install it and restart", key)
 }

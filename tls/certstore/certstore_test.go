@@ -152,7 +152,9 @@ func TestStore_Directories(t *testing.T) {
 	if d := cmp.Diff([]string{"acme/ca/users/x", "acme/ca/users/y"}, list("acme/ca/users", false)); d != "" {
 		t.Error(d)
 	}
-	want := []string{"acme/ca/users/x", "acme/ca/users/x/x.json", "acme/ca/users/x/x.key", "acme/ca/users/y", "acme/ca/users/y/y.key"}
+	want := []string{
+		"acme/ca/users/x", "acme/ca/users/x/x.json", "acme/ca/users/x/x.key", "acme/ca/users/y", "acme/ca/users/y/y.key",
+	}
 	if d := cmp.Diff(want, list("acme/ca/users/", true)); d != "" {
 		t.Error(d)
 	}
@@ -163,7 +165,8 @@ func TestStore_Directories(t *testing.T) {
 	for _, k := range []string{"acme/ca", "acme/c", "acme/ca/users/x/x.key", "nothing"} {
 		got[k] = s.Exists(ctx, k)
 	}
-	if d := cmp.Diff(map[string]bool{"acme/ca": true, "acme/c": false, "acme/ca/users/x/x.key": true, "nothing": false}, got); d != "" {
+	if d := cmp.Diff(map[string]bool{"acme/ca": true, "acme/c": false, "acme/ca/users/x/x.key": true, "nothing": false},
+		got); d != "" {
 		t.Error(d)
 	}
 
@@ -205,7 +208,9 @@ func TestStore_PropagatesBackendErrors(t *testing.T) {
 	kv.fail = fleet.ErrUnavailable
 	_, loadErr := s.Load(t.Context(), "k")
 	_, listErr := s.List(t.Context(), "k", true)
-	for name, err := range map[string]error{"store": s.Store(t.Context(), "k", nil), "load": loadErr, "delete": s.Delete(t.Context(), "k"), "list": listErr} {
+	for name, err := range map[string]error{
+		"store": s.Store(t.Context(), "k", nil), "load": loadErr, "delete": s.Delete(t.Context(), "k"), "list": listErr,
+	} {
 		if !errors.Is(err, fleet.ErrUnavailable) || errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: %v", name, err)
 		}

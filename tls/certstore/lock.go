@@ -134,7 +134,8 @@ func (s *Store) RenewLockLease(ctx context.Context, lockKey string, leaseDuratio
 		return fmt.Errorf("renew lock %s: %w", lockKey, err)
 	}
 	if !acquired {
-		return fleet.NewError(fleet.ErrConflict, "lock", "lock %s was lost: its lease expired and another holder acquired it", lockKey)
+		return fleet.NewError(fleet.ErrConflict, "lock",
+			"lock %s was lost: its lease expired and another holder acquired it", lockKey)
 	}
 	return nil
 }
@@ -155,7 +156,8 @@ func (s *Store) Unlock(ctx context.Context, name string) error {
 	}
 	h.stop()
 	<-h.done
-	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), unlockTimeout, errors.New("unlock timed out; the lock will expire with its lease"))
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), unlockTimeout,
+		errors.New("unlock timed out; the lock will expire with its lease"))
 	defer cancel()
 	if err := s.kv.ReleaseLock(ctx, key, h.holder); err != nil {
 		return fmt.Errorf("unlock %s: %w", name, err)

@@ -76,11 +76,13 @@ func (f *flow) register(ctx context.Context, key crypto.Signer) (acme.Account, e
 	switch e := i.opts.ExternalAccount; {
 	case e != nil:
 		if err := a.SetExternalAccountBinding(ctx, i.client, acme.EAB{KeyID: e.KeyID, MACKey: e.MACKey}); err != nil {
-			return a, f.fail(fleet.Invalid("acme.external_account", "invalid external account binding: the MAC key must be base64url-encoded: %v", err))
+			return a, f.fail(fleet.Invalid("acme.external_account",
+				"invalid external account binding: the MAC key must be base64url-encoded: %v", err))
 		}
 	case d.Meta != nil && d.Meta.ExternalAccountRequired:
-		return a, f.fail(fleet.Invalid("acme.external_account", "the CA at %s requires an external account binding: set acme.external_account_id and "+
-			"acme.external_account_key_file to the credentials from the CA", i.opts.Directory))
+		return a, f.fail(fleet.Invalid("acme.external_account",
+			"the CA at %s requires an external account binding: set acme.external_account_id and "+
+				"acme.external_account_key_file to the credentials from the CA", i.opts.Directory))
 	}
 	a, err = i.client.NewAccount(ctx, a)
 	if err != nil {
@@ -107,9 +109,12 @@ func (f *flow) loadAccount(ctx context.Context) (acme.Account, bool, error) {
 	}
 	signer, ok := key.(*ecdsa.PrivateKey)
 	if err != nil || !ok {
-		return acme.Account{}, false, f.fail(fleet.NewError(fleet.ErrCorrupt, "account", "the stored ACME account for %s is corrupt", f.issuer.opts.Directory))
+		return acme.Account{}, false, f.fail(fleet.NewError(fleet.ErrCorrupt, "account",
+			"the stored ACME account for %s is corrupt", f.issuer.opts.Directory))
 	}
-	return acme.Account{Status: acme.StatusValid, PrivateKey: signer, Location: s.Location, Orders: s.Orders}, s.Location != "", nil
+	return acme.Account{
+		Status: acme.StatusValid, PrivateKey: signer, Location: s.Location, Orders: s.Orders,
+	}, s.Location != "", nil
 }
 
 func (f *flow) storeAccount(ctx context.Context, a acme.Account) error {

@@ -37,21 +37,24 @@ func (b *bundle) add(field, text string) error {
 		case block == nil:
 			return fleet.Invalid(field, "PEM block %d is truncated or corrupt: export the file again", i+1)
 		case block.Type == "PKCS7":
-			return fleet.Invalid(field, "PKCS #7 is not supported: convert the file with 'openssl pkcs7 -print_certs -in FILE -out chain.pem'")
+			return fleet.Invalid(field,
+				"PKCS #7 is not supported: convert the file with 'openssl pkcs7 -print_certs -in FILE -out chain.pem'")
 		case strings.HasSuffix(block.Type, "PRIVATE KEY"):
 			b.keys = append(b.keys, block)
 		case block.Type == "CERTIFICATE":
 			c, err := x509.ParseCertificate(block.Bytes)
 			if err != nil {
-				return fleet.Invalid(field, "the certificate in PEM block %d cannot be read (%v): remove or replace it", i+1, err)
+				return fleet.Invalid(field, "the certificate in PEM block %d cannot be read (%v): remove or replace it",
+					i+1, err)
 			}
 			if !slices.ContainsFunc(b.certs, c.Equal) {
 				b.certs = append(b.certs, c)
 			}
 		}
 		if len(b.certs) > maxBundleCerts || len(b.keys) > maxBundleKeys {
-			return fleet.NewError(fleet.ErrTooLarge, field, "more than %d certificates or %d private keys: upload only the host's "+
-				"certificate, its intermediates and its key", maxBundleCerts, maxBundleKeys)
+			return fleet.NewError(fleet.ErrTooLarge, field,
+				"more than %d certificates or %d private keys: upload only the host's "+
+					"certificate, its intermediates and its key", maxBundleCerts, maxBundleKeys)
 		}
 	}
 	return nil
@@ -68,10 +71,12 @@ func (b *bundle) clearKeys() {
 // it selects the one that expires last.
 func (b *bundle) leaf(host fleet.HostName, now time.Time) (*x509.Certificate, crypto.Signer, error) {
 	if len(b.certs) == 0 {
-		return nil, nil, fleet.Invalid("certificate", "there is no certificate: provide it in PEM format, starting with -----BEGIN CERTIFICATE-----")
+		return nil, nil, fleet.Invalid("certificate",
+			"there is no certificate: provide it in PEM format, starting with -----BEGIN CERTIFICATE-----")
 	}
 	if len(b.keys) == 0 {
-		return nil, nil, fleet.Invalid("key", "there is no private key: provide it in PEM format, starting with -----BEGIN PRIVATE KEY-----")
+		return nil, nil, fleet.Invalid("key",
+			"there is no private key: provide it in PEM format, starting with -----BEGIN PRIVATE KEY-----")
 	}
 	keys := make([]crypto.Signer, len(b.keys))
 	for i, block := range b.keys {
@@ -99,14 +104,16 @@ func (b *bundle) leaf(host fleet.HostName, now time.Time) (*x509.Certificate, cr
 	if rejected != nil {
 		return nil, nil, rejected
 	}
-	return nil, nil, fleet.Invalid("key", "the private key does not belong to any of the certificates: use the key that signed the certificate request")
+	return nil, nil, fleet.Invalid("key",
+		"the private key does not belong to any of the certificates: use the key that signed the certificate request")
 }
 
 // parsePrivateKey parses a PKCS #8, PKCS #1 or SEC 1 key. Its errors never quote the key.
 func parsePrivateKey(block *pem.Block) (crypto.Signer, error) {
 	if block.Type == "ENCRYPTED PRIVATE KEY" || block.Headers["DEK-Info"] != "" {
-		return nil, fleet.Invalid("key", "the private key is encrypted: decrypt it first, for example with 'openssl pkey -in FILE -out "+
-			"FILE.plain'; Edgefleet encrypts it before storing it")
+		return nil, fleet.Invalid("key",
+			"the private key is encrypted: decrypt it first, for example with 'openssl pkey -in FILE -out "+
+				"FILE.plain'; Edgefleet encrypts it before storing it")
 	}
 	var key any
 	var err error
@@ -140,7 +147,9 @@ func (b *bundle) chain(leaf *x509.Certificate, roots *x509.CertPool, now time.Ti
 	}
 	chain, verified := []*x509.Certificate{leaf}, false
 	for _, pool := range []*x509.CertPool{roots, uploadedRoots} {
-		if paths, err := leaf.Verify(x509.VerifyOptions{Roots: pool, Intermediates: intermediates, CurrentTime: now}); err == nil {
+		if paths, err := leaf.Verify(x509.VerifyOptions{
+			Roots: pool, Intermediates: intermediates, CurrentTime: now,
+		}); err == nil {
 			path := slices.MaxFunc(paths, func(a, b []*x509.Certificate) int { return len(a) - len(b) })
 			chain, verified = path[:max(1, len(path)-1)], true
 			break
@@ -169,7 +178,8 @@ func (b *bundle) issuers(chain []*x509.Certificate) []*x509.Certificate {
 	var named []*x509.Certificate
 	for _, c := range b.certs {
 		cyclic := func(o *x509.Certificate) bool {
-			return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo) || !isRoot(c) && bytes.Equal(o.RawSubject, c.RawIssuer)
+			return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo) ||
+				!isRoot(c) && bytes.Equal(o.RawSubject, c.RawIssuer)
 		}
 		if c.IsCA && bytes.Equal(c.RawSubject, last.RawIssuer) && !slices.ContainsFunc(chain, cyclic) {
 			named = append(named, c)

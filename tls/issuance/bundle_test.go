@@ -67,7 +67,8 @@ func TestCheckUpload_BuildsChain(t *testing.T) {
 	}
 	t.Run("only an expired intermediate", func(t *testing.T) {
 		text := joinPEM(root, upper, sign(t, "lower", lower.key, &upper, expired), leaf)
-		if _, err := issuance.CheckUpload(host, text, leaf.keyPEM(t), x509.NewCertPool(), uploadNow); err == nil || !strings.Contains(err.Error(), "(CN=lower) expired") {
+		if _, err := issuance.CheckUpload(host, text, leaf.keyPEM(t), x509.NewCertPool(), uploadNow); err == nil ||
+			!strings.Contains(err.Error(), "(CN=lower) expired") {
 			t.Errorf("got %v, want an error that names the expired intermediate", err)
 		}
 	})
@@ -85,11 +86,13 @@ func TestCheckUpload_CombinedPEM(t *testing.T) {
 		"CRLF":             strings.ReplaceAll(joinPEM(leaf, root)+key, "\n", "\r\n"),
 		"byte order marks": "\ufeff" + leaf.pem() + "\ufeff" + root.pem() + key,
 		"no final newline": strings.TrimSpace(leaf.pem()) + strings.TrimSpace(root.pem()) + strings.TrimSpace(key),
-		"comments":         "Bag Attributes\n    localKeyID: 01\n" + joinPEM(leaf, root) + "Key Attributes: <No Attributes>\n" + key + "# end\n",
-		"DH parameters":    joinPEM(leaf, root) + key + "-----BEGIN DH PARAMETERS-----\nAA==\n-----END DH PARAMETERS-----\n",
+		"comments": "Bag Attributes\n    localKeyID: 01\n" + joinPEM(leaf, root) +
+			"Key Attributes: <No Attributes>\n" + key + "# end\n",
+		"DH parameters": joinPEM(leaf, root) + key + "-----BEGIN DH PARAMETERS-----\nAA==\n-----END DH PARAMETERS-----\n",
 	} {
 		for _, keyPEM := range []string{"", text} {
-			if u, err := issuance.CheckUpload(host, text, keyPEM, x509.NewCertPool(), uploadNow); err != nil || u.Chain != leaf.pem() {
+			if u, err := issuance.CheckUpload(host, text, keyPEM, x509.NewCertPool(), uploadNow); err != nil ||
+				u.Chain != leaf.pem() {
 				t.Errorf("%s: got chain %q and error %v, want the leaf", name, u.Chain, err)
 			}
 		}

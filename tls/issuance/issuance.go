@@ -92,7 +92,8 @@ type Issuer struct {
 // New returns an Issuer. It does not contact the CA.
 func New(o Options) (*Issuer, error) {
 	if o.Directory == "" || o.Storage == nil || o.Challenges == nil || o.Telemetry == nil {
-		return nil, fleet.Invalid("acme", "certificate issuance requires the CA's directory URL (acme.directory), storage, a presenter and telemetry")
+		return nil, fleet.Invalid("acme",
+			"certificate issuance requires the CA's directory URL (acme.directory), storage, a presenter and telemetry")
 	}
 	var transport http.RoundTripper = &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: o.Roots, MinVersion: tls.VersionTLS12},
@@ -102,9 +103,13 @@ func New(o Options) (*Issuer, error) {
 		transport = o.Wrap(transport)
 	}
 	return &Issuer{
-		opts:   o,
-		client: &acme.Client{Directory: o.Directory, HTTPClient: &http.Client{Transport: captureTransport{transport}, Timeout: requestTimeout}, UserAgent: "edgefleet"},
-		orders: o.Telemetry.Counter("edgefleet_acme_orders_total"), seconds: o.Telemetry.Histogram("edgefleet_acme_order_seconds"),
+		opts: o,
+		client: &acme.Client{
+			Directory:  o.Directory,
+			HTTPClient: &http.Client{Transport: captureTransport{transport}, Timeout: requestTimeout}, UserAgent: "edgefleet",
+		},
+		orders:  o.Telemetry.Counter("edgefleet_acme_orders_total"),
+		seconds: o.Telemetry.Histogram("edgefleet_acme_order_seconds"),
 	}, nil
 }
 
@@ -146,8 +151,10 @@ func (i *Issuer) Issue(ctx context.Context, r Request) ([]byte, error) {
 		err = f.classifyError(ctx, err)
 		outcome = reasonOf(err)
 	}
-	i.orders.Add(ctx, 1, metric.WithAttributes(attribute.String("challenge", string(f.challengeType)), attribute.String("outcome", outcome)))
-	i.seconds.Record(ctx, time.Since(started).Seconds(), metric.WithAttributes(attribute.String("challenge", string(f.challengeType))))
+	i.orders.Add(ctx, 1, metric.WithAttributes(attribute.String("challenge", string(f.challengeType)),
+		attribute.String("outcome", outcome)))
+	i.seconds.Record(ctx, time.Since(started).Seconds(),
+		metric.WithAttributes(attribute.String("challenge", string(f.challengeType))))
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for %s: %w", r.Host, err)
 	}
@@ -160,7 +167,8 @@ func (r Request) validate() (*x509.CertificateRequest, error) {
 		return nil, err
 	}
 	if len(r.ChallengeTypes) == 0 || r.Save == nil {
-		return nil, fleet.Invalid("challenge", "an order for %s requires a challenge type and a function to save its progress", r.Host)
+		return nil, fleet.Invalid("challenge",
+			"an order for %s requires a challenge type and a function to save its progress", r.Host)
 	}
 	for _, via := range r.ChallengeTypes {
 		if via != fleet.ChallengeDNS01 && via != fleet.ChallengeHTTP01 && via != fleet.ChallengeTLSALPN01 {
@@ -199,7 +207,9 @@ func (i *Issuer) profile(d acme.Directory) (string, error) {
 		return "", nil
 	}
 	if _, ok := offered[i.opts.Profile]; !ok {
-		return "", fleet.Invalid("acme.profile", "the CA at %s does not offer profile %q: leave acme.profile empty, or choose a profile from its directory", i.opts.Directory, i.opts.Profile)
+		return "", fleet.Invalid("acme.profile",
+			"the CA at %s does not offer profile %q: leave acme.profile empty, or choose a profile from its directory",
+			i.opts.Directory, i.opts.Profile)
 	}
 	return i.opts.Profile, nil
 }

@@ -77,13 +77,19 @@ func (e *fakeEdge) resolve(w dns.ResponseWriter, req *dns.Msg) {
 	host, isDCV := strings.CutPrefix(strings.TrimSuffix(q.Name, "."), "_acme-challenge.")
 	switch {
 	case q.Qtype == dns.TypeA:
-		m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.IPv4(127, 0, 0, 1)}}
+		m.Answer = []dns.RR{
+			&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.IPv4(127, 0, 0, 1)},
+		}
 	case q.Qtype == dns.TypeTXT && isDCV:
 		const target = "label.dcv.edge.example."
-		m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target}}
+		m.Answer = []dns.RR{
+			&dns.CNAME{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target},
+		}
 		for _, c := range e.challenges {
 			if c.Type == fleet.ChallengeDNS01 && string(c.Host) == host {
-				m.Answer = append(m.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: target, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{c.Response}})
+				m.Answer = append(m.Answer, &dns.TXT{
+					Hdr: dns.RR_Header{Name: target, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{c.Response},
+				})
 			}
 		}
 	}
@@ -116,7 +122,9 @@ func setupPebble(t *testing.T, rejectNonces int) (*fakeEdge, *pebbletest.Pebble)
 	})
 }
 
-func newIssuer(t *testing.T, e *fakeEdge, directory string, roots *x509.CertPool, storage certmagic.Storage) *issuance.Issuer {
+func newIssuer(
+	t *testing.T, e *fakeEdge, directory string, roots *x509.CertPool, storage certmagic.Storage,
+) *issuance.Issuer {
 	t.Helper()
 	tel := observability.Discard()
 	i, err := issuance.New(issuance.Options{
@@ -136,7 +144,10 @@ func newIssuer(t *testing.T, e *fakeEdge, directory string, roots *x509.CertPool
 
 // request returns a request that does not persist its progress.
 func request(host fleet.HostName, csr []byte, via fleet.ChallengeType) issuance.Request {
-	return issuance.Request{Host: host, Tenant: "acme", CSR: csr, ChallengeTypes: []fleet.ChallengeType{via}, Save: func(context.Context, bool, string) error { return nil }}
+	return issuance.Request{
+		Host: host, Tenant: "acme", CSR: csr, ChallengeTypes: []fleet.ChallengeType{via},
+		Save: func(context.Context, bool, string) error { return nil },
+	}
 }
 
 func order(t *testing.T, i *issuance.Issuer, host fleet.HostName, via fleet.ChallengeType) (chain, key []byte, err error) {
@@ -150,7 +161,8 @@ func order(t *testing.T, i *issuance.Issuer, host fleet.HostName, via fleet.Chal
 		return nil, nil, err
 	}
 	leaf, err := issuance.Describe(chain)
-	if err != nil || leaf.SPKI != spki || leaf.Serial == "" || !strings.Contains(leaf.Issuer, "Pebble") || leaf.NotAfter.Sub(leaf.NotBefore) < 24*time.Hour {
+	if err != nil || leaf.SPKI != spki || leaf.Serial == "" || !strings.Contains(leaf.Issuer, "Pebble") ||
+		leaf.NotAfter.Sub(leaf.NotBefore) < 24*time.Hour {
 		t.Errorf("leaf %+v, %v", leaf, err)
 	}
 	return chain, key, nil
@@ -194,7 +206,8 @@ func TestIssue_Pebble(t *testing.T) {
 		if accounts != 1 {
 			t.Errorf("got %d accounts in %v, want 1", accounts, keys)
 		}
-		if _, _, err := order(t, newIssuer(t, e, ca.Directory, ca.Roots, storage), "again.example.com", fleet.ChallengeDNS01); err != nil {
+		if _, _, err := order(t, newIssuer(t, e, ca.Directory, ca.Roots, storage), "again.example.com",
+			fleet.ChallengeDNS01); err != nil {
 			t.Error(err)
 		}
 	})
@@ -233,7 +246,8 @@ func testIssueFailures(t *testing.T, e *fakeEdge, i *issuance.Issuer) {
 			defer func() { e.wrongResponse = false }()
 			_, _, err := order(t, i, "lie.example.com", via)
 			var p *issuance.Problem
-			if !errors.As(err, &p) || p.Type != "unauthorized" || p.Status != 403 || p.Reason() != fleet.ReasonCARejected || !strings.Contains(p.Detail, "challenge") {
+			if !errors.As(err, &p) || p.Type != "unauthorized" || p.Status != 403 ||
+				p.Reason() != fleet.ReasonCARejected || !strings.Contains(p.Detail, "challenge") {
 				t.Errorf("%#v, %v", p, err)
 			}
 			if !e.isEmpty() {
@@ -280,7 +294,9 @@ func verify(t *testing.T, host fleet.HostName, chain, keyDER []byte, roots *x509
 	}
 	intermediates := x509.NewCertPool()
 	intermediates.AppendCertsFromPEM(chain)
-	if _, err := pair.Leaf.Verify(x509.VerifyOptions{DNSName: string(host), Roots: roots, Intermediates: intermediates}); err != nil {
+	if _, err := pair.Leaf.Verify(x509.VerifyOptions{
+		DNSName: string(host), Roots: roots, Intermediates: intermediates,
+	}); err != nil {
 		t.Error(err)
 	}
 }
@@ -329,9 +345,19 @@ func TestIssue_ReportsRetryAfter(t *testing.T) {
 		status                       int
 		want                         time.Duration
 	}{
-		{"rate limit in seconds", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates","status":429}`, "3600", fleet.ReasonCARateLimited, 429, time.Hour},
-		{"rate limit as date", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`, time.Now().Add(2 * time.Hour).UTC().Format(http.TimeFormat), fleet.ReasonCARateLimited, 429, 2 * time.Hour},
-		{"CA unavailable", `{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`, "60", fleet.ReasonCAUnavailable, 503, time.Minute},
+		{
+			"rate limit in seconds",
+			`{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates","status":429}`, "3600",
+			fleet.ReasonCARateLimited, 429, time.Hour,
+		},
+		{
+			"rate limit as date", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`,
+			time.Now().Add(2 * time.Hour).UTC().Format(http.TimeFormat), fleet.ReasonCARateLimited, 429, 2 * time.Hour,
+		},
+		{
+			"CA unavailable", `{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`, "60",
+			fleet.ReasonCAUnavailable, 503, time.Minute,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := failingOrderProxy(t, ca, tc.status, tc.problem, tc.after)
@@ -340,7 +366,8 @@ func TestIssue_ReportsRetryAfter(t *testing.T) {
 			i := newIssuer(t, e, s.URL+"/dir", roots, &certmagic.FileStorage{Path: t.TempDir()})
 			_, _, err := order(t, i, "limited.example.com", fleet.ChallengeDNS01)
 			var p *issuance.Problem
-			if !errors.As(err, &p) || p.Reason() != tc.reason || p.Status != tc.status || (p.RetryAfter-tc.want).Abs() > time.Minute {
+			if !errors.As(err, &p) || p.Reason() != tc.reason || p.Status != tc.status ||
+				(p.RetryAfter-tc.want).Abs() > time.Minute {
 				t.Errorf("%+v, %v", p, err)
 			}
 		})
@@ -381,7 +408,9 @@ func TestIssue_InvalidInput(t *testing.T) {
 	_, noCSR := i.Issue(t.Context(), request("a.example.com", []byte("x"), fleet.ChallengeDNS01))
 	_, noChallenge := i.Issue(t.Context(), request("a.example.com", csr, "dns-account-01"))
 	_, noDirectory := issuance.New(issuance.Options{})
-	for name, err := range map[string]error{"name": otherName, "csr": noCSR, "challenge": noChallenge, "directory": noDirectory} {
+	for name, err := range map[string]error{
+		"name": otherName, "csr": noCSR, "challenge": noChallenge, "directory": noDirectory,
+	} {
 		if !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -46,7 +46,8 @@ func parseCSR(host fleet.HostName, der []byte) (*x509.CertificateRequest, error)
 	if err != nil {
 		return nil, fleet.Invalid("csr", "certificate signing request for %s: %v", host, err)
 	}
-	if len(csr.DNSNames) != 1 || csr.DNSNames[0] != string(host) || len(csr.IPAddresses)+len(csr.EmailAddresses)+len(csr.URIs) > 0 || csr.Subject.CommonName != "" {
+	if len(csr.DNSNames) != 1 || csr.DNSNames[0] != string(host) ||
+		len(csr.IPAddresses)+len(csr.EmailAddresses)+len(csr.URIs) > 0 || csr.Subject.CommonName != "" {
 		return nil, fleet.Invalid("csr", "the certificate signing request must name only %s", host)
 	}
 	return csr, nil
@@ -70,7 +71,8 @@ func Describe(chain []byte) (Leaf, error) {
 		return Leaf{}, err
 	}
 	return Leaf{
-		NotBefore: c.NotBefore, NotAfter: c.NotAfter, Serial: c.SerialNumber.Text(16), Issuer: c.Issuer.String(), SPKI: digest(c.RawSubjectPublicKeyInfo),
+		NotBefore: c.NotBefore, NotAfter: c.NotAfter, Serial: c.SerialNumber.Text(16), Issuer: c.Issuer.String(),
+		SPKI: digest(c.RawSubjectPublicKeyInfo),
 	}, nil
 }
 
@@ -86,7 +88,8 @@ func parseLeaf(chain []byte) (*x509.Certificate, error) {
 // parseChain returns at least one certificate, leaf first.
 func parseChain(chain []byte) ([]*x509.Certificate, error) {
 	if len(chain) > maxChain {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "chain", "certificate chain of %d bytes; the limit is %d", len(chain), maxChain)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "chain", "certificate chain of %d bytes; the limit is %d",
+			len(chain), maxChain)
 	}
 	var all []*x509.Certificate
 	for rest := chain; ; {

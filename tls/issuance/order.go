@@ -158,7 +158,8 @@ func (f *flow) saveProgress(ctx context.Context, url string) error {
 // isOrderGone reports whether err means that the order no longer exists at the CA.
 func isOrderGone(err error) bool {
 	var p acme.Problem
-	return errors.As(err, &p) && (p.Status == http.StatusNotFound || p.Status == http.StatusGone || p.Type == acme.ProblemTypeMalformed)
+	return errors.As(err, &p) && (p.Status == http.StatusNotFound || p.Status == http.StatusGone ||
+		p.Type == acme.ProblemTypeMalformed)
 }
 
 // solve completes the order's authorization.
@@ -208,7 +209,8 @@ func (f *flow) present(ctx context.Context, a acme.Authorization) (acme.Challeng
 		return acme.Challenge{}, nil, f.fail(timeoutErr)
 	}
 	f.orderEnded = true
-	return acme.Challenge{}, nil, fmt.Errorf("the CA offers none of the challenges %v for %s", f.request.ChallengeTypes, f.request.Host)
+	return acme.Challenge{}, nil, fmt.Errorf("the CA offers none of the challenges %v for %s", f.request.ChallengeTypes,
+		f.request.Host)
 }
 
 func (f *flow) presentChallenge(ctx context.Context, via fleet.ChallengeType, c acme.Challenge) (cleanUp func(), err error) {
@@ -218,12 +220,16 @@ func (f *flow) presentChallenge(ctx context.Context, via fleet.ChallengeType, c 
 		response = c.DNS01KeyAuthorization()
 	}
 	p := f.issuer.opts.Challenges
-	answer := fleet.Challenge{Type: via, Host: f.request.Host, Tenant: f.request.Tenant, Token: c.Token, Response: response, CreatedAt: time.Now().UTC()}
+	answer := fleet.Challenge{
+		Type: via, Host: f.request.Host, Tenant: f.request.Tenant, Token: c.Token, Response: response,
+		CreatedAt: time.Now().UTC(),
+	}
 	cleanUp = func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 		defer cancel()
 		if err := p.CleanUp(ctx, answer); err != nil {
-			f.issuer.opts.Telemetry.Logger.WarnContext(ctx, "failed to clean up challenge", "host", string(f.request.Host), "err", err)
+			f.issuer.opts.Telemetry.Logger.WarnContext(ctx, "failed to clean up challenge", "host",
+				string(f.request.Host), "err", err)
 		}
 	}
 	if err := p.Present(ctx, answer); err != nil {

@@ -82,14 +82,19 @@ func (f *flow) classifyError(ctx context.Context, err error) error {
 	case errors.As(err, &p):
 		limited := p.Type == acme.ProblemTypeRateLimited || p.Status == http.StatusTooManyRequests
 		return &Problem{
-			Type: strings.TrimPrefix(p.Type, acme.ProblemTypeNamespace), Detail: sanitize(detail(p)), Status: p.Status, RetryAfter: retryAfter, err: err,
+			Type: strings.TrimPrefix(p.Type, acme.ProblemTypeNamespace), Detail: sanitize(detail(p)), Status: p.Status,
+			RetryAfter: retryAfter, err: err,
 			// The order can be resumed after rate limiting and server errors.
-			OrderEnded: f.orderEnded || (!limited && p.Status < http.StatusInternalServerError && p.Type != acme.ProblemTypeServerInternal),
+			OrderEnded: f.orderEnded ||
+				(!limited && p.Status < http.StatusInternalServerError && p.Type != acme.ProblemTypeServerInternal),
 		}
 	case errors.Is(context.Cause(ctx), context.Canceled):
 		return context.Cause(ctx)
 	}
-	return &Problem{Detail: sanitize(fmt.Sprintf("request to the CA failed: %v", err)), RetryAfter: retryAfter, OrderEnded: f.orderEnded, err: err}
+	return &Problem{
+		Detail: sanitize(fmt.Sprintf("request to the CA failed: %v", err)), RetryAfter: retryAfter,
+		OrderEnded: f.orderEnded, err: err,
+	}
 }
 
 // detail joins the details of p and its subproblems.

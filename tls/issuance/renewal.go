@@ -42,7 +42,10 @@ func (i *Issuer) Renewal(ctx context.Context, chain []byte) (w Window, ok bool, 
 	case err != nil:
 		return Window{}, false, f.classifyError(ctx, err)
 	}
-	w = Window{Start: info.SuggestedWindow.Start.UTC(), End: info.SuggestedWindow.End.UTC(), Explanation: sanitize(info.ExplanationURL)}
+	w = Window{
+		Start: info.SuggestedWindow.Start.UTC(), End: info.SuggestedWindow.End.UTC(),
+		Explanation: sanitize(info.ExplanationURL),
+	}
 	if info.RetryAfter != nil {
 		w.NextCheck = info.RetryAfter.UTC()
 	}
@@ -65,7 +68,11 @@ func CheckReplacement(old, chain []byte, roots *x509.CertPool, now time.Time) er
 		return err
 	}
 	if err := verify(newCerts, roots); err != nil {
-		return &Problem{Type: problemUntrusted, Detail: sanitize(fmt.Sprintf("the new certificate chain is untrusted, but the current chain is trusted: %v", err)), OrderEnded: true, err: err}
+		return &Problem{
+			Type: problemUntrusted,
+			Detail: sanitize(fmt.Sprintf("the new certificate chain is untrusted, but the current chain is trusted: %v",
+				err)), OrderEnded: true, err: err,
+		}
 	}
 	return nil
 }
@@ -101,7 +108,8 @@ func (i *Issuer) Revoke(ctx context.Context, chain []byte, reason fleet.Revocati
 		return err
 	}
 	if !ok {
-		return fleet.NewError(fleet.ErrNotFound, "account", "no account exists with the CA at %s: revoke the certificate at the CA that issued it", i.opts.Directory)
+		return fleet.NewError(fleet.ErrNotFound, "account",
+			"no account exists with the CA at %s: revoke the certificate at the CA that issued it", i.opts.Directory)
 	}
 	if _, err := i.getDirectory(ctx); err != nil {
 		return f.classifyError(ctx, err)

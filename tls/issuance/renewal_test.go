@@ -31,7 +31,8 @@ func TestRenewal_WindowAndReplaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	w, ok, err := i.Renewal(t.Context(), chain)
-	if err != nil || !ok || !w.End.After(w.Start) || w.Start.Before(leaf.NotBefore) || w.End.After(leaf.NotAfter) || !w.NextCheck.After(time.Now()) {
+	if err != nil || !ok || !w.End.After(w.Start) || w.Start.Before(leaf.NotBefore) || w.End.After(leaf.NotAfter) ||
+		!w.NextCheck.After(time.Now()) {
 		t.Fatalf("Renewal() = %+v, %v, %v", w, ok, err)
 	}
 	var saved []string
@@ -66,7 +67,9 @@ func TestRenewal_WindowAndReplaces(t *testing.T) {
 
 func TestIssue_ExternalAccountBinding(t *testing.T) {
 	const key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
-	ca := pebbletest.Start(t, pebble.Options{Resolver: "127.0.0.1:1", HTTPPort: 1, ExternalAccounts: map[string]string{"kid-1": key}})
+	ca := pebbletest.Start(t, pebble.Options{
+		Resolver: "127.0.0.1:1", HTTPPort: 1, ExternalAccounts: map[string]string{"kid-1": key},
+	})
 	for _, tc := range []struct {
 		name, wantErr string
 		account       *issuance.ExternalAccount
@@ -78,13 +81,15 @@ func TestIssue_ExternalAccountBinding(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			i, err := issuance.New(issuance.Options{
-				Directory: ca.Directory, Roots: ca.Roots, Storage: &certmagic.FileStorage{Path: t.TempDir()}, Challenges: &fakeEdge{}, ExternalAccount: tc.account, Telemetry: observability.Discard(),
+				Directory: ca.Directory, Roots: ca.Roots, Storage: &certmagic.FileStorage{Path: t.TempDir()},
+				Challenges: &fakeEdge{}, ExternalAccount: tc.account, Telemetry: observability.Discard(),
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, _, err = order(t, i, "www.blocked.example", fleet.ChallengeDNS01)
-			if err == nil || !strings.Contains(err.Error(), tc.wantErr) || tc.wantErr == "" && strings.Contains(err.Error(), "rejectedIdentifier") {
+			if err == nil || !strings.Contains(err.Error(), tc.wantErr) ||
+				tc.wantErr == "" && strings.Contains(err.Error(), "rejectedIdentifier") {
 				t.Error(err)
 			}
 		})
@@ -120,7 +125,8 @@ func TestCheckReplacement(t *testing.T) {
 			}
 			err := issuance.CheckReplacement([]byte(tc.old), []byte(tc.chain), roots, tc.now)
 			var p *issuance.Problem
-			if rejected := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.OrderEnded; rejected != tc.rejected || !rejected && err != nil {
+			if rejected := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted &&
+				p.OrderEnded; rejected != tc.rejected || !rejected && err != nil {
 				t.Errorf("rejected = %v: %v", rejected, err)
 			}
 		})
@@ -145,7 +151,8 @@ func TestRevoke(t *testing.T) {
 	}
 	// Revoke twice, as the next leader would after a failover.
 	for range 2 {
-		if err := newIssuer(t, e, ca.Directory, ca.Roots, storage).Revoke(t.Context(), chain, fleet.RevokeKeyCompromise); err != nil {
+		if err := newIssuer(t, e, ca.Directory, ca.Roots, storage).Revoke(t.Context(), chain,
+			fleet.RevokeKeyCompromise); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -44,7 +44,8 @@ type Upload struct {
 // that browsers trust; nil means the system roots.
 func CheckUpload(host fleet.HostName, chainPEM, keyPEM string, roots *x509.CertPool, now time.Time) (Upload, error) {
 	if size := max(len(chainPEM), len(keyPEM)); size > maxUploadText {
-		return Upload{}, fleet.NewError(fleet.ErrTooLarge, "certificate", "PEM text of %d bytes; the limit is %d: remove unrelated certificates", size, maxUploadText)
+		return Upload{}, fleet.NewError(fleet.ErrTooLarge, "certificate",
+			"PEM text of %d bytes; the limit is %d: remove unrelated certificates", size, maxUploadText)
 	}
 	var b bundle
 	defer b.clearKeys()
@@ -69,7 +70,8 @@ func CheckUpload(host fleet.HostName, chainPEM, keyPEM string, roots *x509.CertP
 	}
 	u.Chain = chain.String()
 	if len(u.Chain) > maxChain {
-		return Upload{}, fleet.NewError(fleet.ErrTooLarge, "chain", "certificate chain of %d bytes; the limit is %d: remove unneeded certificates", len(u.Chain), maxChain)
+		return Upload{}, fleet.NewError(fleet.ErrTooLarge, "chain",
+			"certificate chain of %d bytes; the limit is %d: remove unneeded certificates", len(u.Chain), maxChain)
 	}
 	if u.Leaf, err = Describe([]byte(u.Chain)); err != nil {
 		return Upload{}, err
@@ -83,31 +85,40 @@ func CheckUpload(host fleet.HostName, chainPEM, keyPEM string, roots *x509.CertP
 // checkLeaf rejects leaf certificates that browsers do not accept.
 func checkLeaf(leaf *x509.Certificate) error {
 	if leaf.IsCA {
-		return fleet.Invalid("certificate", "the certificate that matches the private key (%.80s) is a CA certificate: upload the host's certificate and key", leaf.Subject)
+		return fleet.Invalid("certificate",
+			"the certificate that matches the private key (%.80s) is a CA certificate: upload the host's certificate and key",
+			leaf.Subject)
 	}
-	if bytes.Equal(leaf.RawIssuer, leaf.RawSubject) && leaf.CheckSignature(leaf.SignatureAlgorithm, leaf.RawTBSCertificate, leaf.Signature) == nil {
-		return fleet.Invalid("certificate", "the certificate is self-signed, which browsers reject: upload a certificate issued by a CA")
+	if bytes.Equal(leaf.RawIssuer, leaf.RawSubject) && leaf.CheckSignature(leaf.SignatureAlgorithm,
+		leaf.RawTBSCertificate, leaf.Signature) == nil {
+		return fleet.Invalid("certificate",
+			"the certificate is self-signed, which browsers reject: upload a certificate issued by a CA")
 	}
 	server := len(leaf.ExtKeyUsage)+len(leaf.UnknownExtKeyUsage) == 0
 	for _, usage := range leaf.ExtKeyUsage {
 		server = server || usage == x509.ExtKeyUsageServerAuth || usage == x509.ExtKeyUsageAny
 	}
 	if !server {
-		return fleet.Invalid("certificate", "the certificate's extended key usage lacks serverAuth: upload a server certificate")
+		return fleet.Invalid("certificate",
+			"the certificate's extended key usage lacks serverAuth: upload a server certificate")
 	}
 	switch key := leaf.PublicKey.(type) {
 	case *rsa.PublicKey:
 		if bits := key.N.BitLen(); bits < minRSABits || bits > maxRSABits {
-			return fleet.Invalid("key", "the RSA key has %d bits: use %d to %d bits, or preferably ECDSA with P-256", bits, minRSABits, maxRSABits)
+			return fleet.Invalid("key", "the RSA key has %d bits: use %d to %d bits, or preferably ECDSA with P-256",
+				bits, minRSABits, maxRSABits)
 		}
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() && key.Curve != elliptic.P384() {
-			return fleet.Invalid("key", "browsers do not support ECDSA keys on curve %s: use P-256 or P-384", key.Curve.Params().Name)
+			return fleet.Invalid("key", "browsers do not support ECDSA keys on curve %s: use P-256 or P-384",
+				key.Curve.Params().Name)
 		}
 	case ed25519.PublicKey:
 		return fleet.Invalid("key", "browsers do not support Ed25519 keys in certificates: use ECDSA with P-256")
 	default:
-		return fleet.Invalid("key", "browsers do not support the certificate's key type: use ECDSA with P-256 or P-384, or RSA with at least %d bits", minRSABits)
+		return fleet.Invalid("key",
+			"browsers do not support the certificate's key type: use ECDSA with P-256 or P-384, or RSA with at least %d bits",
+			minRSABits)
 	}
 	return nil
 }
@@ -124,9 +135,13 @@ func checkTimes(certs []*x509.Certificate, now time.Time) error {
 	for i, c := range certs {
 		switch {
 		case !now.Before(c.NotAfter):
-			return fleet.Invalid("certificate", "certificate %d of the chain (%.80s) expired at %s: obtain a new certificate", i+1, c.Subject, c.NotAfter.UTC().Format(layout))
+			return fleet.Invalid("certificate",
+				"certificate %d of the chain (%.80s) expired at %s: obtain a new certificate", i+1, c.Subject,
+				c.NotAfter.UTC().Format(layout))
 		case now.Before(c.NotBefore):
-			return fleet.Invalid("certificate", "certificate %d of the chain (%.80s) is not valid before %s: upload it after that time", i+1, c.Subject, c.NotBefore.UTC().Format(layout))
+			return fleet.Invalid("certificate",
+				"certificate %d of the chain (%.80s) is not valid before %s: upload it after that time", i+1, c.Subject,
+				c.NotBefore.UTC().Format(layout))
 		}
 	}
 	return nil
@@ -135,7 +150,8 @@ func checkTimes(certs []*x509.Certificate, now time.Time) error {
 // isWeakSignature reports whether browsers no longer accept a.
 func isWeakSignature(a x509.SignatureAlgorithm) bool {
 	switch a { //nolint:exhaustive // all other algorithms are accepted
-	case x509.MD2WithRSA, x509.MD5WithRSA, x509.SHA1WithRSA, x509.DSAWithSHA1, x509.ECDSAWithSHA1, x509.DSAWithSHA256, x509.UnknownSignatureAlgorithm:
+	case x509.MD2WithRSA, x509.MD5WithRSA, x509.SHA1WithRSA, x509.DSAWithSHA1, x509.ECDSAWithSHA1, x509.DSAWithSHA256,
+		x509.UnknownSignatureAlgorithm:
 		return true
 	}
 	return false
@@ -148,7 +164,9 @@ func isRoot(c *x509.Certificate) bool { return c.IsCA && bytes.Equal(c.RawIssuer
 func checkAlgorithms(certs []*x509.Certificate) error {
 	for i, c := range certs {
 		if isWeakSignature(c.SignatureAlgorithm) && !isRoot(c) {
-			return fleet.Invalid("certificate", "certificate %d of the chain (%.80s) is signed with %s, which browsers reject: have it reissued with SHA-256", i+1, c.Subject, c.SignatureAlgorithm)
+			return fleet.Invalid("certificate",
+				"certificate %d of the chain (%.80s) is signed with %s, which browsers reject: have it reissued with SHA-256",
+				i+1, c.Subject, c.SignatureAlgorithm)
 		}
 	}
 	return nil
@@ -170,7 +188,9 @@ func trimChain(certs []*x509.Certificate, roots *x509.CertPool, now time.Time) (
 		return certs[:len(certs)-1], nil
 	}
 	if len(certs) == 1 && !isTrusted(certs, roots, now) {
-		return nil, fleet.Invalid("certificate", "the chain is incomplete: the certificate was issued by %.80s; add that CA's intermediate certificate (its fullchain file), or its root if it is a private CA", certs[0].Issuer)
+		return nil, fleet.Invalid("certificate",
+			"the chain is incomplete: the certificate was issued by %.80s; add that CA's intermediate certificate "+
+				"(its fullchain file), or its root if it is a private CA", certs[0].Issuer)
 	}
 	return certs, nil
 }
@@ -179,15 +199,19 @@ func trimChain(certs []*x509.Certificate, roots *x509.CertPool, now time.Time) (
 func warnings(certs []*x509.Certificate, roots *x509.CertPool, now time.Time) []string {
 	var out []string
 	if !isTrusted(certs, roots, now) {
-		out = append(out, fmt.Sprintf("the chain leads to %.80s, which browsers do not trust: clients that connect directly will see a "+
-			"warning; this is fine behind another CDN that trusts it", certs[len(certs)-1].Issuer))
+		out = append(out,
+			fmt.Sprintf("the chain leads to %.80s, which browsers do not trust: clients that connect directly will see a "+
+				"warning; this is fine behind another CDN that trusts it", certs[len(certs)-1].Issuer))
 	}
 	leaf := certs[0]
 	if remaining := leaf.NotAfter.Sub(now); remaining < expiryWarning {
-		out = append(out, fmt.Sprintf("the certificate expires in %d days and is not renewed automatically: upload a replacement before then", int(remaining/(24*time.Hour))))
+		out = append(out,
+			fmt.Sprintf("the certificate expires in %d days and is not renewed automatically: upload a replacement before then",
+				int(remaining/(24*time.Hour))))
 	}
 	if leaf.NotAfter.Sub(leaf.NotBefore) > maxPublicLifetime {
-		out = append(out, "the certificate is valid for more than 398 days: browsers reject such certificates from public CAs")
+		out = append(out,
+			"the certificate is valid for more than 398 days: browsers reject such certificates from public CAs")
 	}
 	return out
 }

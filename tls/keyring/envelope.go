@@ -35,7 +35,8 @@ func ValidateHPKEKey(public []byte) error {
 // to the node, group and epoch.
 func (g GroupKey) SealTo(node fleet.NodeID, public []byte) (fleet.KeyEnvelope, error) {
 	if g.key == [keySize]byte{} {
-		return fleet.KeyEnvelope{}, fleet.NewError(fleet.ErrSealed, "group", "the key of group %s is not set: derive it from the master secret first", g.Group)
+		return fleet.KeyEnvelope{}, fleet.NewError(fleet.ErrSealed, "group",
+			"the key of group %s is not set: derive it from the master secret first", g.Group)
 	}
 	if err := ValidateHPKEKey(public); err != nil {
 		return fleet.KeyEnvelope{}, err
@@ -68,7 +69,9 @@ func OpenEnvelope(e fleet.KeyEnvelope, node fleet.NodeID, private []byte) (Group
 	if err := fleet.ValidateID("group", e.Group); err != nil {
 		return GroupKey{}, err
 	}
-	errDecrypt := fleet.NewError(fleet.ErrCorrupt, "envelope", "cannot decrypt the key of group %s, epoch %d: it was encrypted for another node or key, or was modified", e.Group, e.Epoch)
+	errDecrypt := fleet.NewError(fleet.ErrCorrupt, "envelope",
+		"cannot decrypt the key of group %s, epoch %d: it was encrypted for another node or key, or was modified",
+		e.Group, e.Epoch)
 	r, err := hpke.NewRecipient(e.Enc, priv, hpke.HKDFSHA256(), hpke.AES256GCM(), envelopeInfo(node, e.Group, e.Epoch))
 	if err != nil {
 		return GroupKey{}, errDecrypt

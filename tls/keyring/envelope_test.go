@@ -61,7 +61,9 @@ func TestOpenEnvelope_Rejects(t *testing.T) {
 		"modified ciphertext": {change: func(e *fleet.KeyEnvelope) { e.Ciphertext[0] ^= 1 }, want: fleet.ErrCorrupt},
 		"modified enc":        {change: func(e *fleet.KeyEnvelope) { e.Enc[0] ^= 1 }, want: fleet.ErrCorrupt},
 		"short enc":           {change: func(e *fleet.KeyEnvelope) { e.Enc = e.Enc[:10] }, want: fleet.ErrCorrupt},
-		"empty envelope":      {change: func(e *fleet.KeyEnvelope) { e.Enc, e.Ciphertext = nil, nil }, want: fleet.ErrCorrupt},
+		"empty envelope": {
+			change: func(e *fleet.KeyEnvelope) { e.Enc, e.Ciphertext = nil, nil }, want: fleet.ErrCorrupt,
+		},
 		"no group":            {change: func(e *fleet.KeyEnvelope) { e.Group = "" }, want: fleet.ErrInvalid},
 		"corrupt private key": {private: private[1:], want: fleet.ErrInvalid},
 	} {
@@ -109,7 +111,9 @@ func FuzzOpenEnvelope(f *testing.F) {
 	f.Add("eu", uint64(7), e.Enc, e.Ciphertext)
 	f.Add("", uint64(0), []byte{}, []byte{})
 	f.Fuzz(func(t *testing.T, name string, epoch uint64, enc, ciphertext []byte) {
-		got, err := keyring.OpenEnvelope(fleet.KeyEnvelope{Group: fleet.GroupName(name), Epoch: epoch, Enc: enc, Ciphertext: ciphertext}, "n1", private)
+		got, err := keyring.OpenEnvelope(fleet.KeyEnvelope{
+			Group: fleet.GroupName(name), Epoch: epoch, Enc: enc, Ciphertext: ciphertext,
+		}, "n1", private)
 		switch {
 		case err == nil && got != group:
 			// Anyone can encrypt to a public key, but the fuzzer cannot do so by chance.

@@ -30,7 +30,8 @@ const (
 // that can decrypt the master secret derives the same key, so group keys are never stored.
 func DeriveGroupKey(master []byte, group fleet.GroupName, epoch uint64) (GroupKey, error) {
 	if len(master) < minMasterSize {
-		return GroupKey{}, fleet.Invalid("master", "the group master secret is %d bytes; the minimum is %d", len(master), minMasterSize)
+		return GroupKey{}, fleet.Invalid("master", "the group master secret is %d bytes; the minimum is %d",
+			len(master), minMasterSize)
 	}
 	if err := fleet.ValidateID("group", group); err != nil {
 		return GroupKey{}, err
@@ -71,7 +72,9 @@ func (g GroupKey) Seal(plaintext, aad []byte) (fleet.Sealed, error) {
 	if err != nil {
 		return fleet.Sealed{}, fmt.Errorf("encrypt secret: %w", err)
 	}
-	return fleet.Sealed{Key: g.name(), Nonce: salt, Ciphertext: aead.Seal(nil, make([]byte, gcmNonceSize), plaintext, aad)}, nil
+	return fleet.Sealed{
+		Key: g.name(), Nonce: salt, Ciphertext: aead.Seal(nil, make([]byte, gcmNonceSize), plaintext, aad),
+	}, nil
 }
 
 // Open decrypts the output of Seal. It returns fleet.ErrCorrupt unless the group, epoch and aad match.
@@ -89,7 +92,8 @@ func (g GroupKey) Open(s fleet.Sealed, aad []byte) ([]byte, error) {
 // derive is a PRF keyed with the group key. purpose provides domain separation.
 func (g GroupKey) derive(purpose string, aad, input []byte) ([]byte, error) {
 	if g.key == [keySize]byte{} {
-		return nil, fleet.NewError(fleet.ErrSealed, "group", "the key of group %s is not set: derive it from the master secret or decrypt the node's envelope", g.Group)
+		return nil, fleet.NewError(fleet.ErrSealed, "group",
+			"the key of group %s is not set: derive it from the master secret or decrypt the node's envelope", g.Group)
 	}
 	return hkdf.Expand(sha256.New, g.key[:], encode(purpose, aad, input), keySize)
 }

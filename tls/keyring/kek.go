@@ -66,16 +66,21 @@ func ParseKEK(b []byte) (*KEK, error) {
 	for line := range strings.Lines(strings.TrimSpace(string(b)) + "\n") {
 		text, ok := strings.CutPrefix(strings.TrimSpace(line), kekPrefix)
 		if !ok {
-			return nil, fleet.Invalid("kek", "each line of a key-encryption key file must start with %s: use the file that `controlplane init` wrote", kekPrefix)
+			return nil, fleet.Invalid("kek",
+				"each line of a key-encryption key file must start with %s: use the file that `controlplane init` wrote",
+				kekPrefix)
 		}
 		b, err := base64.StdEncoding.Strict().DecodeString(text)
 		if err != nil || len(b) != keySize {
 			// Omit the decoder's error, which could quote key material.
-			return nil, fleet.Invalid("kek", "the text after %s is not %d base64-encoded bytes: the file is truncated or was edited; restore it from escrow", kekPrefix, keySize)
+			return nil, fleet.Invalid("kek",
+				"the text after %s is not %d base64-encoded bytes: the file is truncated or was edited; restore it from escrow",
+				kekPrefix, keySize)
 		}
 		key := newKEKKey([keySize]byte(b))
 		if slices.Contains(k.Names(), key.name) || len(k.keys) == maxKEKs {
-			return nil, fleet.Invalid("kek", "the file must contain at most %d key-encryption keys and no duplicates", maxKEKs)
+			return nil, fleet.Invalid("kek", "the file must contain at most %d key-encryption keys and no duplicates",
+				maxKEKs)
 		}
 		k.keys = append(k.keys, key)
 	}
@@ -124,7 +129,9 @@ func LoadKEK(path string) (*KEK, error) {
 		return nil, fleet.Invalid("kek", "%s is not a regular file", path)
 	}
 	if perm := info.Mode().Perm(); perm&forbiddenPerm(path) != 0 {
-		return nil, fleet.Invalid("kek", "%s is accessible to other users (mode %#o): run chmod 600 %s, and create a new key if they may have read it", path, perm, path)
+		return nil, fleet.Invalid("kek",
+			"%s is accessible to other users (mode %#o): run chmod 600 %s, and create a new key if they may have read it",
+			path, perm, path)
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxKEKFile+1))
 	if err != nil {
@@ -151,7 +158,8 @@ func forbiddenPerm(path string) fs.FileMode {
 func (k *KEK) Save(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return fleet.NewError(fleet.ErrConflict, "kek", "%s already exists and a key-encryption key is never overwritten: move the file if it is no longer needed", path)
+		return fleet.NewError(fleet.ErrConflict, "kek",
+			"%s already exists and a key-encryption key is never overwritten: move the file if it is no longer needed", path)
 	}
 	if err != nil {
 		return fmt.Errorf("save key-encryption key: %w", err)
@@ -183,7 +191,9 @@ func (k *KEK) Seal(plaintext, aad []byte) (fleet.Sealed, error) {
 	}
 	key, ok := k.find(name)
 	if !ok {
-		return fleet.Sealed{}, fleet.NewError(fleet.ErrSealed, "kek_file", "this member lacks the cluster's active key-encryption key %s: copy kek_file from another member and restart this member", name)
+		return fleet.Sealed{}, fleet.NewError(fleet.ErrSealed, "kek_file",
+			"this member lacks the cluster's active key-encryption key %s: copy kek_file from another member and "+
+				"restart this member", name)
 	}
 	aead, err := newGCM(key.key[:])
 	if err != nil {
@@ -200,7 +210,8 @@ func (k *KEK) Seal(plaintext, aad []byte) (fleet.Sealed, error) {
 func (k *KEK) Open(s fleet.Sealed, aad []byte) ([]byte, error) {
 	key, ok := k.find(s.Key)
 	if !ok || s.Key == "" {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed", "the secret is encrypted with key %q, but the available keys are %q", s.Key, k.Names())
+		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed",
+			"the secret is encrypted with key %q, but the available keys are %q", s.Key, k.Names())
 	}
 	if err := checkSealed(s, key.name, gcmNonceSize); err != nil {
 		return nil, err
@@ -222,7 +233,9 @@ func AddKEK(path string) (*KEK, error) {
 		return nil, err
 	}
 	if len(k.keys) == maxKEKs {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s already contains %d keys: finish the previous rotation with 'fleetctl cluster kek rotate' and drop the unused keys", path, maxKEKs)
+		return nil, fleet.NewError(fleet.ErrConflict, "kek",
+			"%s already contains %d keys: finish the previous rotation with 'fleetctl cluster kek rotate' and drop "+
+				"the unused keys", path, maxKEKs)
 	}
 	fresh, err := NewKEK()
 	if err != nil {

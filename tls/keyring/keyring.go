@@ -40,7 +40,8 @@ func CertKeyAAD(tenant fleet.TenantID, host fleet.HostName, spki string, generat
 
 // OriginKeyAAD returns the AAD for the private key of a client certificate that nodes present to an origin.
 func OriginKeyAAD(c fleet.OriginCert) []byte {
-	return []byte(encode("edgefleet origin key", []byte(c.Tenant), []byte(c.Host), []byte(c.Origin), []byte(c.SPKI), encodeUint64(c.Generation)))
+	return []byte(encode("edgefleet origin key", []byte(c.Tenant), []byte(c.Host), []byte(c.Origin), []byte(c.SPKI),
+		encodeUint64(c.Generation)))
 }
 
 // IntegrationAAD returns the AAD for an integration's address, headers and keys.
@@ -92,8 +93,9 @@ func open(key, nonce []byte, name string, s fleet.Sealed, aad []byte) ([]byte, e
 	}
 	plaintext, err := aead.Open(nil, nonce, s.Ciphertext, aad)
 	if err != nil {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed", "cannot decrypt the secret with %s: it was encrypted with a different key of that name, belongs to "+
-			"another object, or was modified", name)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed",
+			"cannot decrypt the secret with %s: it was encrypted with a different key of that name, belongs to "+
+				"another object, or was modified", name)
 	}
 	return plaintext, nil
 }
@@ -104,7 +106,8 @@ func checkSealed(s fleet.Sealed, name string, nonceSize int) error {
 		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the secret is encrypted with key %q, not with key %q", s.Key, name)
 	}
 	if len(s.Nonce) != nonceSize {
-		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the encrypted secret has a nonce of %d bytes, expected %d", len(s.Nonce), nonceSize)
+		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the encrypted secret has a nonce of %d bytes, expected %d",
+			len(s.Nonce), nonceSize)
 	}
 	return nil
 }

@@ -95,7 +95,9 @@ func TestSealer_DetectsTampering(t *testing.T) {
 				"no ciphertext":     func(s *fleet.Sealed) { s.Ciphertext = nil },
 				"other key name":    func(s *fleet.Sealed) { s.Key += "0" },
 			} {
-				changed := fleet.Sealed{Key: sealed.Key, Nonce: bytes.Clone(sealed.Nonce), Ciphertext: bytes.Clone(sealed.Ciphertext)}
+				changed := fleet.Sealed{
+					Key: sealed.Key, Nonce: bytes.Clone(sealed.Nonce), Ciphertext: bytes.Clone(sealed.Ciphertext),
+				}
 				change(&changed)
 				if _, err := s.Open(changed, nil); !errors.Is(err, fleet.ErrCorrupt) {
 					t.Errorf("%s: got %v, want ErrCorrupt", desc, err)
@@ -113,7 +115,8 @@ func TestSealer_RoundTrip(t *testing.T) {
 				return false
 			}
 			got, err := s.Open(sealed, aad)
-			return err == nil && bytes.Equal(got, plaintext) && (len(plaintext) < 8 || !bytes.Contains(sealed.Ciphertext, plaintext))
+			return err == nil && bytes.Equal(got, plaintext) && (len(plaintext) < 8 ||
+				!bytes.Contains(sealed.Ciphertext, plaintext))
 		}
 		if err := quick.Check(property, nil); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -205,7 +208,9 @@ func TestGroupKey_BindsGroupAndEpoch(t *testing.T) {
 		if _, err := g.Open(sealed, nil); !errors.Is(err, fleet.ErrCorrupt) {
 			t.Errorf("%v: got %v, want ErrCorrupt", g, err)
 		}
-		renamed := fleet.Sealed{Key: fmt.Sprintf("group/%s/%d", g.Group, g.Epoch), Nonce: sealed.Nonce, Ciphertext: sealed.Ciphertext}
+		renamed := fleet.Sealed{
+			Key: fmt.Sprintf("group/%s/%d", g.Group, g.Epoch), Nonce: sealed.Nonce, Ciphertext: sealed.Ciphertext,
+		}
 		if _, err := g.Open(renamed, nil); !errors.Is(err, fleet.ErrCorrupt) {
 			t.Errorf("%v with renamed ciphertext: got %v, want ErrCorrupt", g, err)
 		}
@@ -306,10 +311,12 @@ func TestLoadKEK_Rejects(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err := keyring.LoadKEK(path)
-			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), path) {
+			if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), tc.want) ||
+				!strings.Contains(err.Error(), path) {
 				t.Errorf("got %v, want %q", err, tc.want)
 			}
-			if secret := strings.TrimPrefix(strings.TrimSpace(string(text)), "edgefleet-kek-v1:"); strings.Contains(err.Error(), secret[:16]) {
+			if secret := strings.TrimPrefix(strings.TrimSpace(string(text)),
+				"edgefleet-kek-v1:"); strings.Contains(err.Error(), secret[:16]) {
 				t.Errorf("error contains key material: %v", err)
 			}
 		})

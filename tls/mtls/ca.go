@@ -77,11 +77,13 @@ func LoadCA(certPEM, keyDER []byte) (*CA, error) {
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s is not in PKCS #8 format", cert.Subject.CommonName)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s is not in PKCS #8 format",
+			cert.Subject.CommonName)
 	}
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if !ok || !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s does not match its certificate", cert.Subject.CommonName)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s does not match its certificate",
+			cert.Subject.CommonName)
 	}
 	if !cert.IsCA {
 		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "certificate %s is not a CA certificate", cert.Subject.CommonName)
@@ -141,7 +143,9 @@ func (c *CA) SignMember(cluster fleet.ClusterID, m fleet.MemberID, pub crypto.Pu
 
 // SignJoined is like SignMember but also records the member's join token ID in the certificate. The token ID
 // distinguishes the member from a later member that reuses its ID.
-func (c *CA) SignJoined(cluster fleet.ClusterID, m fleet.MemberID, join fleet.TokenID, pub crypto.PublicKey, now time.Time) ([]byte, error) {
+func (c *CA) SignJoined(
+	cluster fleet.ClusterID, m fleet.MemberID, join fleet.TokenID, pub crypto.PublicKey, now time.Time,
+) ([]byte, error) {
 	if err := fleet.ValidateID("member", m); err != nil {
 		return nil, err
 	}
@@ -181,7 +185,9 @@ func MemberServerName(c fleet.ClusterID) string {
 	return "member." + string(c) + ".edgefleet.internal"
 }
 
-func (c *CA) signIdentity(cluster fleet.ClusterID, spiffe string, pub crypto.PublicKey, now time.Time, template *x509.Certificate) ([]byte, error) {
+func (c *CA) signIdentity(
+	cluster fleet.ClusterID, spiffe string, pub crypto.PublicKey, now time.Time, template *x509.Certificate,
+) ([]byte, error) {
 	if err := fleet.ValidateID("cluster", cluster); err != nil {
 		return nil, err
 	}
@@ -200,7 +206,8 @@ func (c *CA) sign(template *x509.Certificate, pub crypto.PublicKey, now time.Tim
 		return nil, err
 	}
 	if !now.Before(c.cert.NotAfter) {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "ca", "%s expired at %s and cannot sign certificates: rotate it", c, c.cert.NotAfter.UTC().Format(time.RFC3339))
+		return nil, fleet.NewError(fleet.ErrUnavailable, "ca",
+			"%s expired at %s and cannot sign certificates: rotate it", c, c.cert.NotAfter.UTC().Format(time.RFC3339))
 	}
 	template.NotBefore = now.Add(-backdate)
 	if template.NotAfter.After(c.cert.NotAfter) {

@@ -97,12 +97,15 @@ func verifier(allow Allow) func(tls.ConnectionState) error {
 // sent no certificate, and fleet.ErrDenied if the certificate contains no cluster identity.
 func PeerIdentity(cs tls.ConnectionState) (fleet.Identity, error) {
 	if len(cs.VerifiedChains) == 0 || len(cs.VerifiedChains[0]) == 0 {
-		return fleet.Identity{}, fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the peer presented no certificate issued by this cluster's CAs")
+		return fleet.Identity{}, fleet.NewError(fleet.ErrUnauthenticated, "certificate",
+			"the peer presented no certificate issued by this cluster's CAs")
 	}
 	leaf := cs.VerifiedChains[0][0]
 	// X.509-SVID section 2 requires exactly one URI SAN. More would make the identity ambiguous.
 	if len(leaf.URIs) != 1 {
-		return fleet.Identity{}, fleet.NewError(fleet.ErrDenied, "certificate", "the certificate of %q has %d URI SANs; an identity requires exactly one", leaf.Subject.CommonName, len(leaf.URIs))
+		return fleet.Identity{}, fleet.NewError(fleet.ErrDenied, "certificate",
+			"the certificate of %q has %d URI SANs; an identity requires exactly one",
+			leaf.Subject.CommonName, len(leaf.URIs))
 	}
 	id, err := fleet.ParseSPIFFE(leaf.URIs[0].String())
 	if id.Member != "" {
@@ -138,9 +141,12 @@ func verifyPinned(cs tls.ConnectionState, pin string) error {
 		}
 	}
 	if !found {
-		return fleet.NewError(fleet.ErrDenied, "token", "the server did not present the CA pinned in the join token: check the address, or get a new token from this cluster")
+		return fleet.NewError(fleet.ErrDenied, "token",
+			"the server did not present the CA pinned in the join token: check the address, or get a new token from this cluster")
 	}
-	_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, DNSName: cs.ServerName})
+	_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{
+		Roots: roots, Intermediates: intermediates, DNSName: cs.ServerName,
+	})
 	if err != nil {
 		return fmt.Errorf("%w: the server certificate does not verify against the pinned CA: %w", fleet.ErrDenied, err)
 	}

@@ -35,7 +35,8 @@ func signWithURIs(ca *mtls.CA, now time.Time, uris ...string) func(crypto.Public
 			return nil, err
 		}
 		template := &x509.Certificate{
-			SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bare"}, NotBefore: now.Add(-time.Minute), NotAfter: now.Add(time.Hour),
+			SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bare"}, NotBefore: now.Add(-time.Minute),
+			NotAfter:    now.Add(time.Hour),
 			ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		}
 		for _, s := range uris {
@@ -118,13 +119,18 @@ func TestPoolFromPEM_OnlyCertificates(t *testing.T) {
 	}
 	for _, ca := range []*mtls.CA{a, b} {
 		c := leaf(t, must[[]byte](t)(ca.SignNode(cluster, "n1", newKey(t).Public(), time.Now())))
-		if _, err := c.Verify(x509.VerifyOptions{Roots: pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}); err != nil {
+		if _, err := c.Verify(x509.VerifyOptions{
+			Roots: pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		}); err != nil {
 			t.Errorf("%v: %v", ca, err)
 		}
 	}
 	key := must[[]byte](t)(mtls.EncodeKey(newKey(t)))
-	for name, bundle := range map[string][]byte{"nothing": nil, "key": key, "key after certificate": mtls.ServerChain(a.CertPEM(), key), "text": []byte("x")} {
-		if _, err := mtls.PoolFromPEM(a.CertPEM(), bundle); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "bundle 2") {
+	for name, bundle := range map[string][]byte{
+		"nothing": nil, "key": key, "key after certificate": mtls.ServerChain(a.CertPEM(), key), "text": []byte("x"),
+	} {
+		if _, err := mtls.PoolFromPEM(a.CertPEM(), bundle); !errors.Is(err, fleet.ErrInvalid) ||
+			!strings.Contains(err.Error(), "bundle 2") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -115,7 +115,8 @@ func TestTLS_MembersAuthenticateMutually(t *testing.T) {
 	ca, now := newCA(t, "members"), time.Now()
 	allow := mtls.MembersOnly(cluster)
 	srv, cli := source(t, member(ca, cluster, now)), source(t, member(ca, cluster, now))
-	state, serverErr, clientErr := connect(t, mtls.ServerTLS(srv, ca.Pool(), allow), mtls.ClientTLS(cli, ca.Pool(), mtls.MemberServerName(cluster), allow))
+	state, serverErr, clientErr := connect(t, mtls.ServerTLS(srv, ca.Pool(), allow),
+		mtls.ClientTLS(cli, ca.Pool(), mtls.MemberServerName(cluster), allow))
 	if err := errors.Join(serverErr, clientErr); err != nil {
 		t.Fatal(err)
 	}
@@ -138,22 +139,49 @@ func TestServerTLS_Rejects(t *testing.T) {
 		pool   *x509.CertPool
 		want   string
 	}{
-		"node on members-only listener": {source(t, node(nodes, cluster, now)), mtls.MembersOnly(cluster), both, "node n1 of cluster prod is not a member"},
-		"member of another cluster":     {source(t, member(ca, "other", now)), mtls.MembersOnly(cluster), both, "member m1 of cluster other is not a member of cluster prod"},
-		"node of another cluster":       {source(t, node(nodes, "other", now)), mtls.AnyOf(cluster), both, "does not belong to cluster prod"},
-		"unknown CA":                    {source(t, member(newCA(t, "members"), cluster, now)), mtls.MembersOnly(cluster), both, "signed by unknown authority"},
-		"node CA not in pool":           {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), ca.Pool(), "signed by unknown authority"},
-		"expired":                       {source(t, node(nodes, cluster, now.Add(-25*time.Hour))), mtls.AnyOf(cluster), both, "expired"},
-		"not yet valid":                 {source(t, node(nodes, cluster, now.Add(time.Hour))), mtls.AnyOf(cluster), both, "not yet valid"},
-		"no identity":                   {source(t, signWithURIs(ca, now)), mtls.AnyOf(cluster), both, "0 URI SANs"},
-		"two identities":                {source(t, signWithURIs(ca, now, "spiffe://prod/member/m1", "spiffe://prod/member/m2")), mtls.AnyOf(cluster), both, "2 URI SANs"},
-		"foreign identity":              {source(t, signWithURIs(ca, now, "spiffe://prod/ns/default")), mtls.AnyOf(cluster), both, "neither a member nor a node"},
-		"server certificate":            {source(t, server(ca, "localhost")), mtls.AnyOf(cluster), both, "incompatible key usage"},
-		"no client certificate":         {nil, mtls.AnyOf(cluster), both, "didn't provide a certificate"},
-		"nil pool":                      {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), nil, "signed by unknown authority"},
+		"node on members-only listener": {
+			source(t, node(nodes, cluster, now)), mtls.MembersOnly(cluster), both, "node n1 of cluster prod is not a member",
+		},
+		"member of another cluster": {
+			source(t, member(ca, "other", now)), mtls.MembersOnly(cluster), both,
+			"member m1 of cluster other is not a member of cluster prod",
+		},
+		"node of another cluster": {
+			source(t, node(nodes, "other", now)), mtls.AnyOf(cluster), both, "does not belong to cluster prod",
+		},
+		"unknown CA": {
+			source(t, member(newCA(t, "members"), cluster, now)), mtls.MembersOnly(cluster), both,
+			"signed by unknown authority",
+		},
+		"node CA not in pool": {
+			source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), ca.Pool(), "signed by unknown authority",
+		},
+		"expired": {
+			source(t, node(nodes, cluster, now.Add(-25*time.Hour))), mtls.AnyOf(cluster), both, "expired",
+		},
+		"not yet valid": {
+			source(t, node(nodes, cluster, now.Add(time.Hour))), mtls.AnyOf(cluster), both, "not yet valid",
+		},
+		"no identity": {source(t, signWithURIs(ca, now)), mtls.AnyOf(cluster), both, "0 URI SANs"},
+		"two identities": {
+			source(t, signWithURIs(ca, now, "spiffe://prod/member/m1", "spiffe://prod/member/m2")), mtls.AnyOf(cluster),
+			both, "2 URI SANs",
+		},
+		"foreign identity": {
+			source(t, signWithURIs(ca, now, "spiffe://prod/ns/default")), mtls.AnyOf(cluster), both,
+			"neither a member nor a node",
+		},
+		"server certificate": {
+			source(t, server(ca, "localhost")), mtls.AnyOf(cluster), both, "incompatible key usage",
+		},
+		"no client certificate": {nil, mtls.AnyOf(cluster), both, "didn't provide a certificate"},
+		"nil pool": {
+			source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), nil, "signed by unknown authority",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, serverErr, clientErr := connect(t, mtls.ServerTLS(srv, tc.pool, tc.allow), mtls.ClientTLS(tc.client, ca.Pool(), mtls.MemberServerName(cluster), nil))
+			_, serverErr, clientErr := connect(t, mtls.ServerTLS(srv, tc.pool, tc.allow),
+				mtls.ClientTLS(tc.client, ca.Pool(), mtls.MemberServerName(cluster), nil))
 			if serverErr == nil || clientErr == nil || !strings.Contains(serverErr.Error(), tc.want) {
 				t.Errorf("got %v and %v, want %q", serverErr, clientErr, tc.want)
 			}
@@ -171,14 +199,17 @@ func TestClientTLS_Rejects(t *testing.T) {
 		want   string
 	}{
 		"member of another cluster": {source(t, member(ca, "other", now)), both, "not member.prod.edgefleet.internal"},
-		"unknown CA":                {source(t, member(newCA(t, "members"), cluster, now)), both, "signed by unknown authority"},
-		"node as server":            {source(t, node(nodes, cluster, now)), both, "not valid for any names"},
-		"API listener":              {source(t, server(ca, mtls.MemberServerName(cluster))), both, "0 URI SANs"},
-		"nil pool":                  {source(t, member(ca, cluster, now)), nil, "signed by unknown authority"},
+		"unknown CA": {
+			source(t, member(newCA(t, "members"), cluster, now)), both, "signed by unknown authority",
+		},
+		"node as server": {source(t, node(nodes, cluster, now)), both, "not valid for any names"},
+		"API listener":   {source(t, server(ca, mtls.MemberServerName(cluster))), both, "0 URI SANs"},
+		"nil pool":       {source(t, member(ca, cluster, now)), nil, "signed by unknown authority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			serverTLS := mtls.ServerTLS(tc.server, nodes.Pool(), mtls.AnyOf(cluster))
-			_, _, err := connect(t, serverTLS, mtls.ClientTLS(cli, tc.pool, mtls.MemberServerName(cluster), mtls.MembersOnly(cluster)))
+			_, _, err := connect(t, serverTLS, mtls.ClientTLS(cli, tc.pool, mtls.MemberServerName(cluster),
+				mtls.MembersOnly(cluster)))
 			if err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got %v, want %q", err, tc.want)
 			}
@@ -190,7 +221,8 @@ func TestServerTLS_RequiresTLS13(t *testing.T) {
 	ca, now := newCA(t, "members"), time.Now()
 	client := mtls.ClientTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.MemberServerName(cluster), nil)
 	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-	if _, _, err := connect(t, mtls.ServerTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.AnyOf(cluster)), client); err == nil {
+	if _, _, err := connect(t, mtls.ServerTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.AnyOf(cluster)),
+		client); err == nil {
 		t.Error("TLS 1.2 handshake succeeded")
 	}
 }
@@ -241,7 +273,9 @@ func TestPinnedTLS(t *testing.T) {
 	}{
 		"accepts pinned CA by name":    {server(api, "cp.example.com"), "cp.example.com", ""},
 		"accepts pinned CA by address": {server(api, "127.0.0.1"), "127.0.0.1", ""},
-		"rejects another CA":           {server(other, "cp.example.com"), "cp.example.com", "did not present the CA pinned in the join token"},
+		"rejects another CA": {
+			server(other, "cp.example.com"), "cp.example.com", "did not present the CA pinned in the join token",
+		},
 		"rejects leaf from another CA": {forged, "cp.example.com", "unknown authority"},
 		"rejects chain without CA":     {leafOnly, "cp.example.com", "did not present the CA"},
 		"rejects another name":         {server(api, "cp.example.com"), "evil.example.com", "not evil.example.com"},
@@ -252,7 +286,8 @@ func TestPinnedTLS(t *testing.T) {
 			client := mtls.PinnedTLS(api.Fingerprint())
 			client.ServerName = tc.dial
 			_, _, err := connect(t, plain(source(t, tc.sign)), client)
-			if tc.want == "" && err != nil || tc.want != "" && (!errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), tc.want)) {
+			if tc.want == "" && err != nil ||
+				tc.want != "" && (!errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), tc.want)) {
 				t.Errorf("got %v, want %q", err, tc.want)
 			}
 		})
@@ -283,9 +318,24 @@ func TestCA_CertificateProfiles(t *testing.T) {
 		cert []byte
 		want profile
 	}{
-		"node":   {must[[]byte](t)(ca.SignNode(cluster, "n1", pub, now)), profile{URIs: []string{"spiffe://prod/node/n1"}, Usage: []x509.ExtKeyUsage{client}, Lifetime: 24 * time.Hour}},
-		"member": {must[[]byte](t)(ca.SignMember(cluster, "m1", pub, now)), profile{URIs: []string{"spiffe://prod/member/m1"}, Names: []string{"member.prod.edgefleet.internal"}, Usage: []x509.ExtKeyUsage{client, srv}, Lifetime: 365 * 24 * time.Hour}},
-		"API":    {must[[]byte](t)(ca.SignServer([]string{"localhost", "cp.example.com", "127.0.0.1", "::1"}, pub, now)), profile{Names: []string{"localhost", "cp.example.com"}, Addresses: []string{"127.0.0.1", "::1"}, Usage: []x509.ExtKeyUsage{srv}, Lifetime: 365 * 24 * time.Hour}},
+		"node": {
+			must[[]byte](t)(ca.SignNode(cluster, "n1", pub, now)),
+			profile{URIs: []string{"spiffe://prod/node/n1"}, Usage: []x509.ExtKeyUsage{client}, Lifetime: 24 * time.Hour},
+		},
+		"member": {
+			must[[]byte](t)(ca.SignMember(cluster, "m1", pub, now)),
+			profile{
+				URIs: []string{"spiffe://prod/member/m1"}, Names: []string{"member.prod.edgefleet.internal"},
+				Usage: []x509.ExtKeyUsage{client, srv}, Lifetime: 365 * 24 * time.Hour,
+			},
+		},
+		"API": {
+			must[[]byte](t)(ca.SignServer([]string{"localhost", "cp.example.com", "127.0.0.1", "::1"}, pub, now)),
+			profile{
+				Names: []string{"localhost", "cp.example.com"}, Addresses: []string{"127.0.0.1", "::1"},
+				Usage: []x509.ExtKeyUsage{srv}, Lifetime: 365 * 24 * time.Hour,
+			},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := leaf(t, tc.cert)
@@ -343,7 +393,9 @@ func TestLoadCA(t *testing.T) {
 		t.Errorf("fingerprint = %s, want %s", again.Fingerprint(), ca.Fingerprint())
 	}
 	c := leaf(t, must[[]byte](t)(again.SignNode(cluster, "n1", newKey(t).Public(), time.Now())))
-	if _, err := c.Verify(x509.VerifyOptions{Roots: ca.Pool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+	if _, err := c.Verify(x509.VerifyOptions{
+		Roots: ca.Pool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}); err != nil {
 		t.Error(err)
 	}
 	leafKey := newKey(t)

@@ -16,12 +16,16 @@ import (
 
 // SignRenewal creates a node's renewal request for the key in csr and signs it with the key of the node's last
 // certificate.
-func SignRenewal(last *tls.Certificate, cluster fleet.ClusterID, node fleet.NodeID, csr []byte, now time.Time) (fleet.RenewRequest, error) {
+func SignRenewal(
+	last *tls.Certificate, cluster fleet.ClusterID, node fleet.NodeID, csr []byte, now time.Time,
+) (fleet.RenewRequest, error) {
 	key, ok := last.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok {
 		return fleet.RenewRequest{}, fleet.NewError(fleet.ErrCorrupt, "identity", "the stored key is a %T", last.PrivateKey)
 	}
-	r := fleet.RenewRequest{Node: node, CSR: string(csr), Certificate: string(encodeCertificate(last.Certificate[0])), Sent: now.UTC()}
+	r := fleet.RenewRequest{
+		Node: node, CSR: string(csr), Certificate: string(encodeCertificate(last.Certificate[0])), Sent: now.UTC(),
+	}
 	sum := sha256.Sum256(r.Statement(cluster))
 	var err error
 	if r.Signature, err = ecdsa.SignASN1(rand.Reader, key, sum[:]); err != nil {
@@ -46,9 +50,11 @@ func VerifyRenewal(cluster fleet.ClusterID, nodeCA string, r fleet.RenewRequest)
 	if err != nil {
 		return Renewal{}, err
 	}
-	if !isIssuedTo(leaf, nodeCA, fleet.Identity{Cluster: cluster, Node: r.Node}) || !verifySignature(leaf.PublicKey, r.Statement(cluster), r.Signature) {
-		return Renewal{}, fleet.NewError(fleet.ErrUnauthenticated, "signature", "the renewal is not signed by a key that this cluster certified for node %s: enroll the machine with "+
-			"a token from `fleetctl node join-token`", r.Node)
+	if !isIssuedTo(leaf, nodeCA, fleet.Identity{Cluster: cluster, Node: r.Node}) ||
+		!verifySignature(leaf.PublicKey, r.Statement(cluster), r.Signature) {
+		return Renewal{}, fleet.NewError(fleet.ErrUnauthenticated, "signature",
+			"the renewal is not signed by a key that this cluster certified for node %s: enroll the machine with "+
+				"a token from `fleetctl node join-token`", r.Node)
 	}
 	next, err := ParseCSR([]byte(r.CSR))
 	if err != nil {

@@ -67,7 +67,8 @@ func (s *Source) Reload() error {
 func (s *Source) filesChanged() bool {
 	for i, info := range s.stat() {
 		old := s.fileInfos[i]
-		if info == nil || old == nil || !os.SameFile(info, old) || !info.ModTime().Equal(old.ModTime()) || info.Size() != old.Size() {
+		if info == nil || old == nil || !os.SameFile(info, old) || !info.ModTime().Equal(old.ModTime()) ||
+			info.Size() != old.Size() {
 			return true
 		}
 	}

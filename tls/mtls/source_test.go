@@ -181,7 +181,8 @@ func TestServerTLS_UsesReloadedCertificate(t *testing.T) {
 	write(t, cert, key, member(ca, cluster, now))
 	src := must[*mtls.Source](t)(mtls.OpenSource(cert, key))
 	serverTLS := mtls.ServerTLS(src, ca.Pool(), mtls.MembersOnly(cluster))
-	client := mtls.ClientTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.MemberServerName(cluster), mtls.MembersOnly(cluster))
+	client := mtls.ClientTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.MemberServerName(cluster),
+		mtls.MembersOnly(cluster))
 	var seen [][]byte
 	client.VerifyConnection = func(cs tls.ConnectionState) error {
 		seen = append(seen, cs.PeerCertificates[0].Raw)

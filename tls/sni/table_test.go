@@ -86,7 +86,9 @@ func TestLookup_Wildcards(t *testing.T) {
 
 func TestLookup_DoesNotAllocate(t *testing.T) {
 	var table sni.Table
-	table.Replace([]sni.Entry{{Name: "*.example.com", Certificate: &tls.Certificate{}}, {Name: "api.example.com", Certificate: &tls.Certificate{}}})
+	table.Replace([]sni.Entry{
+		{Name: "*.example.com", Certificate: &tls.Certificate{}}, {Name: "api.example.com", Certificate: &tls.Certificate{}},
+	})
 	for _, name := range []string{"api.example.com", "shop.example.com", "shop.example.com.", "nobody.example.org"} {
 		if n := testing.AllocsPerRun(100, func() { table.Lookup(name) }); n != 0 {
 			t.Errorf("%s: %v allocations", name, n)
@@ -120,7 +122,9 @@ func TestRenew_OnlyExistingNames(t *testing.T) {
 		t.Error("Renew succeeded on an empty table")
 	}
 	table.Replace([]sni.Entry{{Name: "a.example.com", Certificate: old}, {Name: "*.example.com", Certificate: old}})
-	if table.Renew([]sni.Entry{{Name: "a.example.com", Certificate: renewed}, {Name: "b.example.com", Certificate: renewed}}) {
+	if table.Renew([]sni.Entry{
+		{Name: "a.example.com", Certificate: renewed}, {Name: "b.example.com", Certificate: renewed},
+	}) {
 		t.Error("Renew succeeded for a name that only matches a wildcard")
 	}
 	if got, _ := table.Lookup("a.example.com"); got != old {
@@ -185,7 +189,8 @@ func TestGetCertificate_Handshake(t *testing.T) {
 		"IP address":                {server: "127.0.0.1", rejected: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := handshake(t, &tls.Config{GetCertificate: table.GetCertificate}, &tls.Config{ServerName: tc.server, InsecureSkipVerify: true, MaxVersion: tc.version})
+			err := handshake(t, &tls.Config{GetCertificate: table.GetCertificate},
+				&tls.Config{ServerName: tc.server, InsecureSkipVerify: true, MaxVersion: tc.version})
 			switch {
 			case !tc.rejected && err != nil:
 				t.Errorf("handshake failed: %v", err)
@@ -246,7 +251,9 @@ func TestLookup_ConcurrentWithReplace(t *testing.T) {
 		})
 	}
 	for i := range 1000 {
-		table.Replace(append(entries, sni.Entry{Name: fleet.HostName(fmt.Sprintf("h%d.example.com", i)), Certificate: &tls.Certificate{}}))
+		table.Replace(append(entries, sni.Entry{
+			Name: fleet.HostName(fmt.Sprintf("h%d.example.com", i)), Certificate: &tls.Certificate{},
+		}))
 	}
 	close(done)
 	wg.Wait()

@@ -92,8 +92,9 @@ func connect(ctx context.Context, o options) ([]*clientv3.Client, error) {
 	var out []*clientv3.Client
 	for i := range o.clients {
 		c, err := clientv3.New(clientv3.Config{
-			Context: ctx, Endpoints: []string{o.endpoints[i%len(o.endpoints)]}, DialTimeout: 10 * time.Second, Logger: zap.NewNop(),
-			TLS: &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12},
+			Context: ctx, Endpoints: []string{o.endpoints[i%len(o.endpoints)]}, DialTimeout: 10 * time.Second,
+			Logger: zap.NewNop(),
+			TLS:    &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12},
 		})
 		if err != nil {
 			return nil, err

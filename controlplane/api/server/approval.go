@@ -48,8 +48,10 @@ func (s *Server) requireApproval(ctx context.Context, op Operation, in any) (con
 		return ctx, PersonalTokenError("requested")
 	}
 	ap := fleet.Approval{
-		ID: fleet.ApprovalID("ap-" + randomHex(8)), Operation: op.ID, Method: c.request.Method, Path: c.request.URL.RequestURI(), Reason: c.Reason,
-		IfMatch: c.request.Header.Get(headerIfMatch), Requester: c.Token.Owner, Token: c.Token.ID, ExpiresAt: s.o.Now().UTC().Add(fleet.ApprovalLifetime),
+		ID: fleet.ApprovalID("ap-" + randomHex(8)), Operation: op.ID, Method: c.request.Method,
+		Path: c.request.URL.RequestURI(), Reason: c.Reason,
+		IfMatch: c.request.Header.Get(headerIfMatch), Requester: c.Token.Owner, Token: c.Token.ID,
+		ExpiresAt: s.o.Now().UTC().Add(fleet.ApprovalLifetime),
 	}
 	var err error
 	if ap.Body, err = c.approvalPayload(op); err != nil {
@@ -93,7 +95,8 @@ func (c Caller) approvalPayload(op Operation) (string, error) {
 func (s *Server) findOpenApproval(like fleet.Approval) (fleet.Approval, bool) {
 	now := s.o.Now()
 	for _, ap := range s.view().Approvals() {
-		same := ap.Operation == like.Operation && ap.Method == like.Method && ap.Path == like.Path && ap.Body == like.Body && ap.IfMatch == like.IfMatch
+		same := ap.Operation == like.Operation && ap.Method == like.Method && ap.Path == like.Path &&
+			ap.Body == like.Body && ap.IfMatch == like.IfMatch
 		open := ap.State == fleet.ApprovalPending || ap.State == fleet.ApprovalApproved
 		if same && open && ap.Requester == like.Requester && now.Before(ap.ExpiresAt) {
 			return ap, true
@@ -104,8 +107,9 @@ func (s *Server) findOpenApproval(like fleet.Approval) (fleet.Approval, bool) {
 
 // PersonalTokenError rejects a token that cannot take part in two-person approval. verb is "requested" or "approved".
 func PersonalTokenError(verb string) error {
-	return fleet.NewError(fleet.ErrDenied, "token", "two-person approval must be %s with a personal token, not a service token or one that another user "+
-		"created for you ('fleetctl token rotate' turns your first token into a personal token)", verb)
+	return fleet.NewError(fleet.ErrDenied, "token",
+		"two-person approval must be %s with a personal token, not a service token or one that another user "+
+			"created for you ('fleetctl token rotate' turns your first token into a personal token)", verb)
 }
 
 // ServeApproved serves the stored request in process. It returns the failure message, or "" on success.

@@ -102,7 +102,8 @@ func (s *Server) identify(c *Caller, r *http.Request) error {
 func (s *Server) fromCertificate(c *Caller, r *http.Request) error {
 	id, err := mtls.PeerIdentity(*r.TLS)
 	if err != nil {
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was not issued by this cluster")
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate",
+			"the client certificate was not issued by this cluster")
 	}
 	v := s.view()
 	cluster, _ := v.Cluster()
@@ -111,21 +112,27 @@ func (s *Server) fromCertificate(c *Caller, r *http.Request) error {
 	case id.Cluster != cluster.ID:
 		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate belongs to another cluster")
 	case s.o.Now().After(leaf.NotAfter): // a connection can outlive its certificate
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate has expired: reconnect with a new one")
-	case id.Node != "" && !signedBy(r.TLS.VerifiedChains, cluster.NodeCA), id.Member != "" && !signedBy(r.TLS.VerifiedChains, cluster.MemberCA):
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was issued by the wrong CA for its identity")
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate",
+			"the client certificate has expired: reconnect with a new one")
+	case id.Node != "" && !signedBy(r.TLS.VerifiedChains, cluster.NodeCA), id.Member != "" &&
+		!signedBy(r.TLS.VerifiedChains, cluster.MemberCA):
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate",
+			"the client certificate was issued by the wrong CA for its identity")
 	}
 	c.Node, c.Member = id.Node, id.Member
 	forwarded := c.Member != "" && r.Header.Get(headerForwarded) != ""
 	if _, removed := v.RemovedMember(id.Member, id.Join); removed {
 		if forwarded { // the original caller is not at fault
-			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s was removed from the cluster: try another member", id.Member)
+			return fleet.NewError(fleet.ErrUnavailable, "member",
+				"the forwarding member %s was removed from the cluster: try another member", id.Member)
 		}
-		return fleet.NewError(fleet.ErrDenied, "certificate", "member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id.Member)
+		return fleet.NewError(fleet.ErrDenied, "certificate",
+			"member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id.Member)
 	}
 	if forwarded {
 		if _, known := v.Member(c.Member); !known {
-			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s is not a known member: try another member", c.Member)
+			return fleet.NewError(fleet.ErrUnavailable, "member",
+				"the forwarding member %s is not a known member: try another member", c.Member)
 		}
 		c.trustForwarded(r.Header)
 	}
@@ -155,7 +162,8 @@ func (s *Server) checkNode(c *Caller) error {
 		return n.CheckAccess()
 	}
 	c.unknown = true
-	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it again with a new join token", c.Node)
+	return fleet.NewError(fleet.ErrDenied, "node",
+		"node %s is not part of this fleet: enroll it again with a new join token", c.Node)
 }
 
 // maxReason is the maximum length of a reason in bytes.
@@ -200,7 +208,8 @@ func (s *Server) authenticate(c *Caller, header string) error {
 		return nil
 	}
 	c.rejected, c.unknown, c.attempted = true, err == nil, id
-	return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token is invalid, expired or revoked: check FLEETCTL_TOKEN, or request a new token")
+	return fleet.NewError(fleet.ErrUnauthenticated, "token",
+		"the API token is invalid, expired or revoked: check FLEETCTL_TOKEN, or request a new token")
 }
 
 // recordAuthFailure counts a rejected token. It returns err, or a rate limit error after too many failures.

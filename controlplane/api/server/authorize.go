@@ -54,7 +54,8 @@ func (s Scope) String() string {
 func (s *Server) guard(op Operation) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		c := CallerOf(ctx.Context())
-		if err := cmp.Or(s.checkTokenActive(ctx.Context()), s.Authorize(op, c, fleet.TenantID(ctx.Param("tenant")))); err != nil {
+		if err := cmp.Or(s.checkTokenActive(ctx.Context()),
+			s.Authorize(op, c, fleet.TenantID(ctx.Param("tenant")))); err != nil {
 			if err = s.confirmRejection(ctx.Context(), err); retryOnLeader(ctx.Context(), err) {
 				return
 			}
@@ -86,7 +87,8 @@ func (s *Server) Authorize(op Operation, c Caller, tenant fleet.TenantID) error 
 		}
 	case Operators, TenantOwn, AnyToken:
 		if c.Token.ID == "" {
-			return fleet.NewError(fleet.ErrUnauthenticated, "token", "no valid API token: set FLEETCTL_TOKEN, or send 'Authorization: Bearer <token>'")
+			return fleet.NewError(fleet.ErrUnauthenticated, "token",
+				"no valid API token: set FLEETCTL_TOKEN, or send 'Authorization: Bearer <token>'")
 		}
 		return s.authorizeToken(op, c.Token, tenant)
 	case DenyAll:
@@ -103,7 +105,8 @@ func (s *Server) authorizeToken(op Operation, t fleet.Token, tenant fleet.Tenant
 		own, ok := s.view().Tenant(tenant)
 		if !ok || t.Role == fleet.RoleTenant && t.Tenant != tenant {
 			// Do not reveal whether another tenant exists.
-			return fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", tenant)
+			return fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it",
+				tenant)
 		}
 		form = own.Spec.Form
 	case t.Role == fleet.RoleTenant:
@@ -119,7 +122,8 @@ func (s *Server) authorizeToken(op Operation, t fleet.Token, tenant fleet.Tenant
 // Require rejects a token that lacks p. An empty permission is always denied.
 func (s *Server) Require(t fleet.Token, p fleet.Permission) error {
 	if p == "" || !s.view().TokenPermissions(t).Has(p) {
-		return fleet.NewError(fleet.ErrDenied, "permission", "the token lacks the permission %q: ask an administrator for a role that grants it", string(p))
+		return fleet.NewError(fleet.ErrDenied, "permission",
+			"the token lacks the permission %q: ask an administrator for a role that grants it", string(p))
 	}
 	return nil
 }

@@ -56,12 +56,15 @@ func parseBlockingQuery(op Operation, q url.Values, now time.Time) (*blockingQue
 	}
 	index, err := strconv.ParseUint(q.Get("index"), 10, 64)
 	if err != nil {
-		return nil, fleet.Invalid("query.index", "%.40q is not a valid index: use the Edgefleet-Index of a previous response, or 0 to return immediately", q.Get("index"))
+		return nil, fleet.Invalid("query.index",
+			"%.40q is not a valid index: use the Edgefleet-Index of a previous response, or 0 to return immediately",
+			q.Get("index"))
 	}
 	d := defaultWait
 	if q.Has("wait") {
 		if d, err = time.ParseDuration(q.Get("wait")); err != nil || d <= 0 || d > maxWait {
-			return nil, fleet.Invalid("query.wait", "%.40q is not a duration of at most %s, such as 30s", q.Get("wait"), maxWait)
+			return nil, fleet.Invalid("query.wait", "%.40q is not a duration of at most %s, such as 30s",
+				q.Get("wait"), maxWait)
 		}
 	}
 	d += rand.N(d/16 + 1)
@@ -93,9 +96,12 @@ func (w *blockingLimiter) acquire(key string) (release func(), err error) {
 	defer w.mu.Unlock()
 	switch {
 	case w.total >= w.maxTotal:
-		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "this member has reached its limit of %d blocking queries: try another member, or omit index", w.total)
+		err = fleet.NewError(fleet.ErrRateLimited, "query.index",
+			"this member has reached its limit of %d blocking queries: try another member, or omit index", w.total)
 	case key != "" && w.perCaller[key] >= w.maxPerCaller:
-		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "this caller has reached its limit of %d blocking queries on this member: cancel one, or omit index", w.perCaller[key])
+		err = fleet.NewError(fleet.ErrRateLimited, "query.index",
+			"this caller has reached its limit of %d blocking queries on this member: cancel one, or omit index",
+			w.perCaller[key])
 	}
 	if err != nil {
 		return nil, retryError{err, time.Second}
@@ -122,7 +128,9 @@ func (c Caller) blockingKey() string {
 }
 
 // startBlocking acquires a slot for a blocking query and extends its write deadline.
-func (s *Server) startBlocking(w http.ResponseWriter, r *http.Request, op Operation, c *Caller) (*http.Request, func(), error) {
+func (s *Server) startBlocking(
+	w http.ResponseWriter, r *http.Request, op Operation, c *Caller,
+) (*http.Request, func(), error) {
 	q, err := parseBlockingQuery(op, r.URL.Query(), time.Now())
 	if err != nil || q == nil {
 		return r, func() {}, err
@@ -259,13 +267,16 @@ func (s *Server) describeBlocking(op Operation) {
 	spec.Parameters = append(spec.Parameters,
 		&huma.Param{
 			Name: "index", In: "query", Schema: &huma.Schema{Type: huma.TypeInteger, Format: "int64", Minimum: &zero},
-			Description: "Edgefleet-Index of the previous response. The request blocks until the result changes. Zero returns immediately.",
+			Description: "Edgefleet-Index of the previous response. The request blocks until the result changes. " +
+				"Zero returns immediately.",
 		},
 		&huma.Param{
 			Name: "wait", In: "query", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "30s",
-			Description: fmt.Sprintf("Maximum time to block when index is set: at most %s, %s by default, plus up to 1/16 of jitter. On "+
+			Description: fmt.Sprintf("Maximum time to block when index is set: at most %s, %s by default, plus up to "+
+				"1/16 of jitter. On "+
 				"timeout the unchanged result is returned.", maxWait, defaultWait),
 		})
 	setHeader(spec.Responses["200"], headerIndex, "Log index that the response reflects.")
-	setHeader(spec.Responses["200"], headerIncarnation, "Cluster incarnation that the index belongs to. If it changes, restart from index 0.")
+	setHeader(spec.Responses["200"], headerIncarnation,
+		"Cluster incarnation that the index belongs to. If it changes, restart from index 0.")
 }

@@ -30,9 +30,13 @@ func (s *Server) prepareLocalRead(w http.ResponseWriter, r *http.Request) error 
 	switch {
 	case limit == 0 || known && age <= limit:
 	case !known:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s has had no contact with a leader since startup, so the age of its data is unknown: try another member, or omit max_age", s.o.Member)
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age",
+			"member %s has had no contact with a leader since startup, so the age of its data is unknown: try "+
+				"another member, or omit max_age", s.o.Member)
 	default:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s last had contact with the leader %s ago, which is more than %s: try another member, or raise max_age", s.o.Member, age.Round(time.Millisecond), limit)
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age",
+			"member %s last had contact with the leader %s ago, which is more than %s: try another member, or raise max_age",
+			s.o.Member, age.Round(time.Millisecond), limit)
 	}
 	s.setIndexHeaders(w, index)
 	if known {
@@ -53,7 +57,8 @@ func rejectMaxAge(r *http.Request) error {
 	if limit, err := parseMaxAge(r); err != nil || limit == 0 {
 		return err
 	}
-	return fleet.Invalid("query.max_age", "max_age does not apply to a linearizable read: set consistency=stale, or omit max_age")
+	return fleet.Invalid("query.max_age",
+		"max_age does not apply to a linearizable read: set consistency=stale, or omit max_age")
 }
 
 // parseMaxAge returns the max_age parameter, or 0 if it is not set.

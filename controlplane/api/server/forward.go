@@ -86,13 +86,18 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, to fleet.Member
 	if errors.Is(proxyErr, errLeaderMoved) {
 		level = slog.LevelDebug
 	}
-	s.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id", c.RequestID, "err", proxyErr)
+	s.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id",
+		c.RequestID, "err", proxyErr)
 	if op.Routing != RouteLeaderFirst {
 		var dial *net.OpError
-		if errors.Is(proxyErr, errLeaderMoved) || r.Method == http.MethodGet || errors.As(proxyErr, &dial) && dial.Op == "dial" {
+		if errors.Is(proxyErr, errLeaderMoved) || r.Method == http.MethodGet ||
+			errors.As(proxyErr, &dial) && dial.Op == "dial" {
 			return NotLeader("the leader %s cannot be reached or has stepped down; try again", to)
 		}
-		return outcomeUnknownError{fleet.NewError(fleet.ErrUnavailable, "", "the leader %s cannot be reached; the outcome of the request is unknown", to)}
+		return outcomeUnknownError{
+			fleet.NewError(fleet.ErrUnavailable, "",
+				"the leader %s cannot be reached; the outcome of the request is unknown", to),
+		}
 	}
 	body, err := r.GetBody()
 	if err != nil {
@@ -160,7 +165,8 @@ func (s *Server) tryLeader(w http.ResponseWriter, r *http.Request, c *Caller, op
 	case !self && c.forwarded:
 		return NotLeader("member %s is not the leader", s.o.Member)
 	case !self:
-		return fleet.NewError(fleet.ErrUnavailable, "", "the control plane has no leader: read with ?consistency=stale, or retry later")
+		return fleet.NewError(fleet.ErrUnavailable, "",
+			"the control plane has no leader: read with ?consistency=stale, or retry later")
 	case c.unknown:
 		if err := s.verifyLeader(r.Context()); err != nil {
 			return err // the next leader may know the caller
@@ -248,7 +254,8 @@ type attempt struct {
 }
 
 // errCallerJustKnown reports that the caller's credentials replicated while the request was in flight.
-var errCallerJustKnown = fleet.NewError(fleet.ErrUnavailable, "", "this member has only just received the caller's credentials; try again")
+var errCallerJustKnown = fleet.NewError(fleet.ErrUnavailable, "",
+	"this member has only just received the caller's credentials; try again")
 
 type attemptKey struct{}
 

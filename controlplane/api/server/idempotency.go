@@ -57,9 +57,14 @@ func (s *Server) withIdempotency(ctx context.Context, r *http.Request, op Operat
 	}
 	invalid := strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' })
 	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || invalid {
-		return ctx, fleet.Invalid(headerIdempotencyKey, "send one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
+		return ctx, fleet.Invalid(headerIdempotencyKey,
+			"send one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
 	}
-	k := &idempotency{IdempotencyKey: command.IdempotencyKey{Caller: c.idempotencyScope(), Key: key, Expires: s.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
+	k := &idempotency{
+		IdempotencyKey: command.IdempotencyKey{
+			Caller: c.idempotencyScope(), Key: key, Expires: s.o.Now().UTC().Add(fleet.IdempotencyKeyTTL),
+		},
+	}
 	sum := sha256.New()
 	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // hash writes never fail
 	if r.GetBody != nil {
@@ -111,10 +116,12 @@ func (s *Server) loadStoredResponse(ctx context.Context, k *idempotency, out any
 		return false, nil
 	}
 	if o.RequestDigest != k.Request {
-		return false, fleet.NewError(fleet.ErrKeyReused, headerIdempotencyKey, "the idempotency key %q was used for another request: repeat that request unchanged, or use a new key", k.Key)
+		return false, fleet.NewError(fleet.ErrKeyReused, headerIdempotencyKey,
+			"the idempotency key %q was used for another request: repeat that request unchanged, or use a new key", k.Key)
 	}
 	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseDigest {
-		return false, fleet.NewError(fleet.ErrCorrupt, headerIdempotencyKey, "the stored response for the idempotency key is corrupt")
+		return false, fleet.NewError(fleet.ErrCorrupt, headerIdempotencyKey,
+			"the stored response for the idempotency key is corrupt")
 	}
 	return true, s.o.Replay(ctx, out, o)
 }
@@ -127,13 +134,15 @@ func (s *Server) describeIdempotency(op Operation) {
 	spec := s.specOf(op)
 	length := fleet.MaxIdempotencyKeyLength
 	spec.Parameters = append(spec.Parameters, &huma.Param{
-		Name: headerIdempotencyKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",
+		Name: headerIdempotencyKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length},
+		Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",
 		Description: "Makes the request safe to retry: repeats with the same key within 24 hours apply the change only " +
 			"once. Reusing the key for a different request returns 422.",
 	})
 	for status, res := range spec.Responses {
 		if status < "3" {
-			setHeader(res, headerReplayed, "Set to true if the change was already applied with the same key and the response is a replay.")
+			setHeader(res, headerReplayed,
+				"Set to true if the change was already applied with the same key and the response is a replay.")
 		}
 	}
 }

@@ -108,14 +108,18 @@ func (l *callerLimiter) acquire(key string, long bool, now time.Time) (release f
 	defer l.mu.Unlock()
 	c := l.bucket(key, now)
 	if l.limits.Concurrency > 0 && !long && c.open >= l.limits.Concurrency {
-		err := fleet.NewError(fleet.ErrRateLimited, "", "this caller has reached its limit of %d concurrent requests on this member: send fewer at a time, or raise api_concurrency", c.open)
+		err := fleet.NewError(fleet.ErrRateLimited, "",
+			"this caller has reached its limit of %d concurrent requests on this member: send fewer at a time, or "+
+				"raise api_concurrency", c.open)
 		return nil, retryError{err, time.Second}
 	}
 	if l.limits.Rate > 0 {
 		r := c.rate.ReserveN(now, 1)
 		if wait := r.DelayFrom(now); !r.OK() || wait > 0 {
 			r.CancelAt(now)
-			err := fleet.NewError(fleet.ErrRateLimited, "", "this caller exceeds %d requests per second on this member: slow down, or raise api_rate and api_burst", l.limits.Rate)
+			err := fleet.NewError(fleet.ErrRateLimited, "",
+				"this caller exceeds %d requests per second on this member: slow down, or raise api_rate and api_burst",
+				l.limits.Rate)
 			return nil, retryError{err, wait}
 		}
 	}
@@ -182,7 +186,9 @@ func (c *nodeLimiter) acquire(key string) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open >= c.max || key != "" && c.perCaller[key] >= max(1, c.max/nodeShareDivisor) {
-		err := fleet.NewError(fleet.ErrUnavailable, "", "this member is serving %d node requests (limit %d, or %d per caller): try another member, or retry later", c.open, c.max, max(1, c.max/nodeShareDivisor))
+		err := fleet.NewError(fleet.ErrUnavailable, "",
+			"this member is serving %d node requests (limit %d, or %d per caller): try another member, or retry later",
+			c.open, c.max, max(1, c.max/nodeShareDivisor))
 		return nil, retryError{err, nodeRetryAfter + rand.N(nodeRetryJitter)}
 	}
 	c.open++

@@ -80,7 +80,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, c *Caller) error {
 	authErr := s.identify(c, r)
 	if reason := r.Header.Get(HeaderReason); len(reason) > fleet.MaxCommentLength || !utf8.ValidString(reason) {
-		return fleet.NewError(fleet.ErrTooLarge, "reason", "the reason has %d bytes; use at most %d bytes of valid UTF-8", len(reason), fleet.MaxCommentLength)
+		return fleet.NewError(fleet.ErrTooLarge, "reason",
+			"the reason has %d bytes; use at most %d bytes of valid UTF-8", len(reason), fleet.MaxCommentLength)
 	}
 	w.Header().Set(headerRequestID, c.RequestID)
 	for _, name := range []string{headerForwarded, headerSource, headerIdentity} {
@@ -100,7 +101,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, c *Caller) error 
 	if r, err = op.normalizeQuery(r); err != nil {
 		return err
 	}
-	release, err := s.limiters.Load().callers.acquire(c.limitKey(), op.LongRunning || op.Watch != nil && r.URL.Query().Has("index"), s.o.Now())
+	release, err := s.limiters.Load().callers.acquire(c.limitKey(), op.LongRunning ||
+		op.Watch != nil && r.URL.Query().Has("index"), s.o.Now())
 	if err != nil {
 		return err
 	}
@@ -183,11 +185,13 @@ func (s *Server) findOperation(w http.ResponseWriter, r *http.Request) (Operatio
 	probe := &probe{header: http.Header{}}
 	h.ServeHTTP(probe, r)
 	if probe.status != http.StatusMethodNotAllowed {
-		return Operation{}, fleet.NewError(fleet.ErrNotFound, "path", "no such path %.200q: /v1/openapi.json describes this API", r.URL.Path)
+		return Operation{}, fleet.NewError(fleet.ErrNotFound, "path",
+			"no such path %.200q: /v1/openapi.json describes this API", r.URL.Path)
 	}
 	allow := probe.header.Get("Allow")
 	w.Header().Set("Allow", allow)
-	return Operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method", fmt.Sprintf("method %.20q is not allowed for this path: use %s", r.Method, allow))
+	return Operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method",
+		fmt.Sprintf("method %.20q is not allowed for this path: use %s", r.Method, allow))
 }
 
 // probe captures the mux's response to an unrouted request.
@@ -221,7 +225,8 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) error {
 		return fleet.NewError(fleet.ErrTooLarge, "body", "the body exceeds %d bytes", maxBody)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
-		return newProblem(http.StatusRequestTimeout, kindOf(http.StatusRequestTimeout), "body", fmt.Sprintf("the body did not arrive within %s", s.limiters.Load().bodyTimeout))
+		return newProblem(http.StatusRequestTimeout, kindOf(http.StatusRequestTimeout), "body",
+			fmt.Sprintf("the body did not arrive within %s", s.limiters.Load().bodyTimeout))
 	case err != nil:
 		return newProblem(http.StatusBadRequest, kindOf(http.StatusBadRequest), "body", "the body is truncated")
 	}
@@ -235,7 +240,8 @@ func (s *Server) handlePanic(w *recorder, r *http.Request, c *Caller, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		return
 	}
-	s.o.Telemetry.Logger.ErrorContext(r.Context(), "request panicked", "request_id", c.RequestID, "method", r.Method, "path", r.URL.Path,
+	s.o.Telemetry.Logger.ErrorContext(r.Context(), "request panicked", "request_id", c.RequestID, "method", r.Method,
+		"path", r.URL.Path,
 		"panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 	if w.status == 0 {
 		writeProblem(w, problem(fmt.Errorf("panic: %v", v), *c))
@@ -245,7 +251,8 @@ func (s *Server) handlePanic(w *recorder, r *http.Request, c *Caller, v any) {
 // logRequest records the metrics and log entry for a request. It logs neither the query nor any header.
 func (s *Server) logRequest(r *http.Request, c *Caller, status int, d time.Duration) {
 	s.metrics.observe(r.Context(), r.Method, status, d, r.URL.Query().Has("index"))
-	s.o.Telemetry.Logger.DebugContext(r.Context(), "request", "request_id", c.RequestID, "method", r.Method, "path", r.URL.Path,
+	s.o.Telemetry.Logger.DebugContext(r.Context(), "request", "request_id", c.RequestID, "method", r.Method,
+		"path", r.URL.Path,
 		"status", status, "duration", d, "source", c.Source, "actor", c.Name())
 }
 
@@ -307,7 +314,11 @@ type metrics struct {
 }
 
 func newMetrics(t *observability.Telemetry) metrics {
-	return metrics{requests: t.Counter("edgefleet_api_requests_total"), nodesRejected: t.Counter("edgefleet_api_node_requests_rejected_total"), seconds: t.Histogram("edgefleet_api_request_seconds")}
+	return metrics{
+		requests:      t.Counter("edgefleet_api_requests_total"),
+		nodesRejected: t.Counter("edgefleet_api_node_requests_rejected_total"),
+		seconds:       t.Histogram("edgefleet_api_request_seconds"),
+	}
 }
 
 func (m metrics) observe(ctx context.Context, method string, status int, d time.Duration, blocking bool) {
@@ -316,7 +327,8 @@ func (m metrics) observe(ctx context.Context, method string, status int, d time.
 	default:
 		method = "other" // bound the label's cardinality
 	}
-	m.requests.Add(ctx, 1, metric.WithAttributes(attribute.String("method", method), attribute.String("status", strconv.Itoa(status))))
+	m.requests.Add(ctx, 1,
+		metric.WithAttributes(attribute.String("method", method), attribute.String("status", strconv.Itoa(status))))
 	if blocking {
 		return // the caller chooses the duration of a blocking query
 	}

@@ -35,7 +35,9 @@ func TestUnmarshal_RejectsDuplicateKeys(t *testing.T) {
 
 // FuzzUnmarshal checks that accepted JSON has no duplicate keys, so that all decoders agree on it.
 func FuzzUnmarshal(f *testing.F) {
-	for _, seed := range []string{`{"a":1,"A":2}`, `[{"a":[{}]}]`, `{"a":{"a":"a"},"b":"a"}`, `{"a":1}{}`, `"\ud800"`, "{\"\xff\":1,\"\xfe\":2}"} {
+	for _, seed := range []string{
+		`{"a":1,"A":2}`, `[{"a":[{}]}]`, `{"a":{"a":"a"},"b":"a"}`, `{"a":1}{}`, `"\ud800"`, "{\"\xff\":1,\"\xfe\":2}",
+	} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {

@@ -35,7 +35,10 @@ func humaConfig() huma.Config {
 
 // errorResponses returns the OpenAPI error responses of an operation.
 func (s *Server) errorResponses(op Operation, body bool) map[string]*huma.Response {
-	codes := []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusUnprocessableEntity, http.StatusTooManyRequests, http.StatusInternalServerError}
+	codes := []int{
+		http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusUnprocessableEntity,
+		http.StatusTooManyRequests, http.StatusInternalServerError,
+	}
 	if op.Method != http.MethodGet {
 		codes = append(codes, http.StatusConflict)
 	}
@@ -43,7 +46,8 @@ func (s *Server) errorResponses(op Operation, body bool) map[string]*huma.Respon
 		codes = append(codes, http.StatusPreconditionFailed, http.StatusPreconditionRequired)
 	}
 	if body {
-		codes = append(codes, http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType)
+		codes = append(codes, http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge,
+			http.StatusUnsupportedMediaType)
 	}
 	codes = append(codes, http.StatusServiceUnavailable)
 	schema := s.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apiv1.Problem](), true, "Problem")
@@ -93,14 +97,18 @@ func (s *Server) humaOperation(op Operation, input reflect.Type) huma.Operation 
 		OperationID: op.ID, Method: op.Method, Path: op.Path, Summary: op.Summary, DefaultStatus: op.Status,
 		Description: op.Description, Tags: []string{op.Tag.Name},
 		MaxBodyBytes: maxBody + 1, BodyReadTimeout: -1, // already buffered by readBody
-		Extensions:  map[string]any{"x-duty": string(op.Duty), "x-permission": string(op.Permission), "x-scope": op.Scope.String()},
+		Extensions: map[string]any{
+			"x-duty": string(op.Duty), "x-permission": string(op.Permission), "x-scope": op.Scope.String(),
+		},
 		Responses:   s.errorResponses(op, body),
 		Middlewares: huma.Middlewares{s.guard(op)},
 	}
 	if op.Approval != nil {
 		o.Extensions["x-two-person-approval"] = true
 		o.Responses["202"] = &huma.Response{Description: "The request is pending two-person approval.", Content: map[string]*huma.MediaType{
-			"application/json": {Schema: s.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval")},
+			"application/json": {
+				Schema: s.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval"),
+			},
 		}}
 	}
 	if op.Audit != 0 {
@@ -178,7 +186,9 @@ func (s *Server) describeContent(op Operation) {
 	spec := s.specOf(op)
 	schema := &huma.Schema{Type: huma.TypeString, Format: "binary"}
 	if op.UploadType != "" {
-		spec.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{op.UploadType: {Schema: schema}}}
+		spec.RequestBody = &huma.RequestBody{
+			Required: true, Content: map[string]*huma.MediaType{op.UploadType: {Schema: schema}},
+		}
 	}
 	if len(op.ResponseTypes) == 0 {
 		return

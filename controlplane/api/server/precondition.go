@@ -42,7 +42,8 @@ func (op Operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
 		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s requires If-Match, not If-None-Match: %.80q", op.ID, none)
 	case match == "":
 		return command.Put{}, fleet.NewError(fleet.ErrPreconditionRequired, headerIfMatch,
-			"%s requires a precondition: send If-Match with the object's ETag, or If-Match: * to overwrite any revision%s", op.ID, op.createHint())
+			"%s requires a precondition: send If-Match with the object's ETag, or If-Match: * to overwrite any revision%s",
+			op.ID, op.createHint())
 	case match == "*":
 		return command.Put{}, nil
 	}
@@ -50,7 +51,8 @@ func (op Operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
 	digits, closed := strings.CutSuffix(digits, `"`)
 	revision, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || revision == 0 || !quoted || !closed {
-		return command.Put{}, fleet.Invalid(headerIfMatch, "%.80q is not a valid If-Match value: use a single quoted ETag, such as \"17\", or *", match)
+		return command.Put{}, fleet.Invalid(headerIfMatch,
+			"%.80q is not a valid If-Match value: use a single quoted ETag, such as \"17\", or *", match)
 	}
 	return command.Put{IfRevision: revision}, nil
 }
@@ -86,7 +88,8 @@ const maxConflictRetries = 16
 func RetryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, error) {
 	for i := 1; ; i++ {
 		out, err := change()
-		if !errors.Is(err, fleet.ErrChanged) || Precondition(ctx).IfRevision != 0 || i == maxConflictRetries || ctx.Err() != nil {
+		if !errors.Is(err, fleet.ErrChanged) || Precondition(ctx).IfRevision != 0 || i == maxConflictRetries ||
+			ctx.Err() != nil {
 			return out, err
 		}
 	}
@@ -97,7 +100,8 @@ func (s *Server) describePrecondition(op Operation, output reflect.Type) {
 	spec := s.specOf(op)
 	if op.Conditional {
 		spec.Parameters = append(spec.Parameters, &huma.Param{
-			Name: headerIfMatch, In: "header", Required: op.Method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
+			Name: headerIfMatch, In: "header", Required: op.Method != http.MethodPut,
+			Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
 			Description: "ETag of the object as last read, or * to match any revision.",
 		})
 		if op.Method == http.MethodPut {

@@ -68,5 +68,6 @@ func ContentDigest(header string) ([]byte, error) {
 			}
 		}
 	}
-	return nil, fleet.Invalid("Content-Digest", "an upload requires the header 'Content-Digest: sha-256=:<base64>:' (RFC 9530)")
+	return nil, fleet.Invalid("Content-Digest",
+		"an upload requires the header 'Content-Digest: sha-256=:<base64>:' (RFC 9530)")
 }

@@ -29,7 +29,8 @@ func kekCommand() *cobra.Command {
 
 // withKEKFile adds --file to c and sets it to run f, then print the resulting key names, newest first.
 func withKEKFile(c *cobra.Command, f func(path string, args []string) ([]string, error)) *cobra.Command {
-	path := c.Flags().StringP("file", "f", defaultKEKFile, "key file (the source of kek_file, or of the systemd credential of that name)")
+	path := c.Flags().StringP("file", "f", defaultKEKFile,
+		"key file (the source of kek_file, or of the systemd credential of that name)")
 	if c.Args == nil {
 		c.Args = program.NoArguments
 	}
@@ -54,13 +55,15 @@ func withKEKFile(c *cobra.Command, f func(path string, args []string) ([]string,
 
 func kekListCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
-		Use: "list", Short: "List key names, without key material", Example: "  controlplane kek list --file /etc/edgefleet/kek",
+		Use: "list", Short: "List key names, without key material",
+		Example: "  controlplane kek list --file /etc/edgefleet/kek",
 	}, func(path string, _ []string) ([]string, error) { return kek.Names(path) })
 }
 
 func kekAddCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
-		Use: "add", Short: "Add a key; it encrypts only after 'fleetctl cluster kek rotate'", Example: "  controlplane kek add --file /etc/edgefleet/kek",
+		Use: "add", Short: "Add a key; it encrypts only after 'fleetctl cluster kek rotate'",
+		Example: "  controlplane kek add --file /etc/edgefleet/kek",
 	}, func(path string, _ []string) ([]string, error) { return kek.Add(path) })
 }
 
@@ -73,7 +76,9 @@ func kekDropCommand() *cobra.Command {
 	}
 	yes := c.Flags().Bool("yes", false, "skip the confirmation prompt")
 	return withKEKFile(c, func(path string, args []string) ([]string, error) {
-		if _, err := fmt.Fprintf(c.ErrOrStderr(), "Removing %s from %s. Data encrypted with it, including older backups, will require a copy of the key.\n", args[0], path); err != nil {
+		if _, err := fmt.Fprintf(c.ErrOrStderr(),
+			"Removing %s from %s. Data encrypted with it, including older backups, will require a copy of the key.\n",
+			args[0], path); err != nil {
 			return nil, err
 		}
 		if err := confirmName(c, args[0], *yes); err != nil {

@@ -56,9 +56,11 @@ func initCommand() *cobra.Command {
 		Long: "Initialize a single-member cluster in an empty data directory. This creates its CAs, its keys and the\n" +
 			"first operator token, and the key-encryption key if kek_file does not exist. Run it on one machine only.",
 		Example: "  controlplane init --config /etc/edgefleet/controlplane.yaml\n" +
-			"  controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key",
+			"  controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot " +
+			"--recovery-key recovery.key",
 	}
-	from := c.Flags().String("from-snapshot", "", "restore the cluster from this snapshot instead of creating one; requires its key-encryption key")
+	from := c.Flags().String("from-snapshot", "",
+		"restore the cluster from this snapshot instead of creating one; requires its key-encryption key")
 	flags := addRecoveryFlags(c)
 	return withConfig(c, func(cmd *cobra.Command, cfg controlplane.Config) error {
 		if *from != "" {
@@ -75,7 +77,8 @@ func initCommand() *cobra.Command {
 			"  1. move %s offline: it signs a new incarnation after a restore.\n"+
 			"  2. copy %s to the other members and to escrow: backups cannot be restored without it.\n"+
 			"  3. start this member: controlplane run --config ...\n"+
-			"  4. connect to it: export FLEETCTL_ADDR=%s FLEETCTL_CACERT=%s FLEETCTL_TOKEN=...\n", out.Cluster, out.TokenFile, out.Token, out.RecoveryFile, out.KEKFile, cfg.APIListen, out.CACert)
+			"  4. connect to it: export FLEETCTL_ADDR=%s FLEETCTL_CACERT=%s FLEETCTL_TOKEN=...\n", out.Cluster,
+			out.TokenFile, out.Token, out.RecoveryFile, out.KEKFile, cfg.APIListen, out.CACert)
 		return err
 	})
 }
@@ -91,7 +94,8 @@ func joinCommand() *cobra.Command {
 			"  EDGEFLEET_JOIN_TOKEN=efm1.... controlplane join          # by retry_join",
 	}
 	token := c.Flags().String("token", "", "member join token (default: $EDGEFLEET_JOIN_TOKEN)")
-	address := c.Flags().String("address", "", "API address of a member as host:port (default: discovered through retry_join)")
+	address := c.Flags().String("address", "",
+		"API address of a member as host:port (default: discovered through retry_join)")
 	return withConfig(c, func(cmd *cobra.Command, cfg controlplane.Config) error {
 		if *token == "" {
 			*token = os.Getenv("EDGEFLEET_JOIN_TOKEN")
@@ -99,14 +103,17 @@ func joinCommand() *cobra.Command {
 		var cluster fleet.ClusterID
 		var err error
 		if *address == "" && len(cfg.RetryJoin) > 0 {
-			cluster, err = controlplane.JoinDiscovered(cmd.Context(), cfg, *token, func(line string) { cmd.PrintErrln("join: " + line) })
+			cluster, err = controlplane.JoinDiscovered(cmd.Context(), cfg, *token, func(line string) {
+				cmd.PrintErrln("join: " + line)
+			})
 		} else {
 			cluster, err = controlplane.Join(cmd.Context(), cfg, *token, *address)
 		}
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "member %s joined cluster %s; start it with 'controlplane run'\n", cfg.Member, cluster)
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "member %s joined cluster %s; start it with 'controlplane run'\n",
+			cfg.Member, cluster)
 		return err
 	})
 }

@@ -54,7 +54,8 @@ func Start(t testing.TB, more ...string) *Server {
 	s := &Server{t: t, binary: binary, Address: ip + ":8500", launcher: lifecycle.NewLauncher()}
 	t.Cleanup(s.launcher.Close)
 	s.args = []string{
-		"agent", "-dev", "-log-level", "warn", "-node", "test", "-bind", ip, "-client", ip, "-dns-port", "8600", "-grpc-port", "-1", "-serf-wan-port", "-1",
+		"agent", "-dev", "-log-level", "warn", "-node", "test", "-bind", ip, "-client", ip, "-dns-port", "8600",
+		"-grpc-port", "-1", "-serf-wan-port", "-1",
 		"-hcl", "disable_update_check = true",
 	}
 	for _, hcl := range more {
@@ -71,7 +72,8 @@ func Start(t testing.TB, more ...string) *Server {
 
 // WithACL returns the configuration for a default-deny ACL system.
 func WithACL() string {
-	return fmt.Sprintf(`acl { enabled = true default_policy = "deny" tokens { initial_management = %q agent = %q } }`, ManagementToken, ManagementToken)
+	return fmt.Sprintf(`acl { enabled = true default_policy = "deny" tokens { initial_management = %q agent = %q } }`,
+		ManagementToken, ManagementToken)
 }
 
 // findBinary locates the Consul binary relative to the module root.
@@ -149,7 +151,9 @@ func (s *Server) signal(sig syscall.Signal) {
 // Register registers a service without a health check.
 func (s *Server) Register(id, name, address string, port int, tags ...string) {
 	s.t.Helper()
-	if err := s.API.Agent().ServiceRegister(&api.AgentServiceRegistration{ID: id, Name: name, Address: address, Port: port, Tags: tags}); err != nil {
+	if err := s.API.Agent().ServiceRegister(&api.AgentServiceRegistration{
+		ID: id, Name: name, Address: address, Port: port, Tags: tags,
+	}); err != nil {
 		s.t.Fatal(err)
 	}
 }

@@ -128,7 +128,9 @@ type serverResult struct {
 
 // checkConsistency queries every authoritative server for name and passes the records to validate, which describes any
 // mismatch. Like a resolver, it skips unreachable servers as long as one responds.
-func (r *Resolver) checkConsistency(ctx context.Context, name string, types []uint16, validate func([]dns.RR) string) fleet.DNSVerdict {
+func (r *Resolver) checkConsistency(
+	ctx context.Context, name string, types []uint16, validate func([]dns.RR) string,
+) fleet.DNSVerdict {
 	zone, servers, err := r.findAuthorities(ctx, name)
 	if err != nil {
 		return servfail(name, err)
@@ -175,18 +177,23 @@ func verdict(name, zone string, results []serverResult) fleet.DNSVerdict {
 	switch {
 	case len(wrong) > 0 && len(right) > 0:
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSPartial, Message: fmt.Sprintf("the name servers of %s disagree about %s: %s; %s has the correct record", zone, name, summarize(wrong), summarize(right)),
+			Reason: fleet.ReasonDNSPartial,
+			Message: fmt.Sprintf("the name servers of %s disagree about %s: %s; %s has the correct record", zone, name,
+				summarize(wrong), summarize(right)),
 			Action: "make sure that every name server of " + zone + " serves the same zone data",
 		}
 	case len(wrong) > 0:
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSPartial, Message: fmt.Sprintf("resolvers still cache a record for %s that its name servers do not have: %s", name, summarize(wrong)),
+			Reason: fleet.ReasonDNSPartial,
+			Message: fmt.Sprintf("resolvers still cache a record for %s that its name servers do not have: %s", name,
+				summarize(wrong)),
 			Action: "set the record at the name servers of " + zone,
 		}
 	case len(right) == 0 && private < len(results): // if all servers are private, trust the resolvers
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSServfail, Message: fmt.Sprintf("no name server of %s answers: %s", zone, summarize(unreachable)),
-			Action: "check the name servers of " + zone,
+			Reason:  fleet.ReasonDNSServfail,
+			Message: fmt.Sprintf("no name server of %s answers: %s", zone, summarize(unreachable)),
+			Action:  "check the name servers of " + zone,
 		}
 	}
 	return fleet.DNSVerdict{OK: true}

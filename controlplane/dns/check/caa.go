@@ -13,7 +13,9 @@ import (
 
 // CAA checks whether the CAA records for name (RFC 8659, RFC 8657) allow ca to issue with the given challenge type. As
 // for a CA, the resolvers follow CNAMEs at each level.
-func (r *Resolver) CAA(ctx context.Context, name fleet.HostName, via fleet.ChallengeType, ca fleet.CAIdentity) fleet.DNSVerdict {
+func (r *Resolver) CAA(
+	ctx context.Context, name fleet.HostName, via fleet.ChallengeType, ca fleet.CAIdentity,
+) fleet.DNSVerdict {
 	base, wildcard := strings.CutPrefix(string(name), "*.")
 	for level := base; level != ""; _, level, _ = strings.Cut(level, ".") {
 		m, err := r.exchange(ctx, level, dns.TypeCAA)
@@ -36,8 +38,10 @@ func (r *Resolver) CAA(ctx context.Context, name fleet.HostName, via fleet.Chall
 func caaLookupFailed(name string, err error) fleet.DNSVerdict {
 	v := servfail(name, err)
 	if v.Reason != fleet.ReasonDNSSECBogus {
-		v.Reason, v.Message = fleet.ReasonCAALookupFailed, fmt.Sprintf("the CAA records of %s cannot be looked up: %v", name, err)
-		v.Action = fmt.Sprintf("make sure that the name servers of %s answer CAA queries, with an empty answer if there is no record", name)
+		v.Reason, v.Message = fleet.ReasonCAALookupFailed, fmt.Sprintf("the CAA records of %s cannot be looked up: %v",
+			name, err)
+		v.Action = fmt.Sprintf(
+			"make sure that the name servers of %s answer CAA queries, with an empty answer if there is no record", name)
 	}
 	return v
 }
@@ -52,10 +56,13 @@ func evaluateCAA(set []*dns.CAA, wildcard bool, via fleet.ChallengeType, ca flee
 	var others, restrictions []string
 	restricted := false
 	for _, c := range set {
-		if c.Flag&128 != 0 && !slices.Contains([]string{"issue", "issuewild", "iodef", "issuemail", "issuevmc", "contactemail", "contactphone"}, strings.ToLower(c.Tag)) {
+		if c.Flag&128 != 0 && !slices.Contains([]string{
+			"issue", "issuewild", "iodef", "issuemail", "issuevmc", "contactemail", "contactphone",
+		}, strings.ToLower(c.Tag)) {
 			return fleet.DNSVerdict{
-				Reason: fleet.ReasonCAAForbidden, Message: fmt.Sprintf("%s has an unrecognized critical CAA property %q", owner, c.Tag),
-				Action: fmt.Sprintf("remove the CAA record with %q of %s", c.Tag, owner),
+				Reason:  fleet.ReasonCAAForbidden,
+				Message: fmt.Sprintf("%s has an unrecognized critical CAA property %q", owner, c.Tag),
+				Action:  fmt.Sprintf("remove the CAA record with %q of %s", c.Tag, owner),
 			}
 		}
 		if !strings.EqualFold(c.Tag, tag) {

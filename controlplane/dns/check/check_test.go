@@ -80,12 +80,17 @@ func follow(rrs []dns.RR, name string, qtype uint16) []dns.RR {
 
 const zone = fleet.HostName("edge.example")
 
-var edge = []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8::1")}
+var edge = []netip.Addr{
+	netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8::1"),
+}
 
 func TestCheckHost(t *testing.T) {
 	ok := fleet.DNSVerdict{OK: true}
-	setDCV, setTraffic := "set _acme-challenge.api.example.com CNAME x.dcv.edge.example", "set api.example.com CNAME x.edge.example"
-	noDCV := fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "_acme-challenge.api.example.com has no CNAME", Action: setDCV}
+	setDCV, setTraffic := "set _acme-challenge.api.example.com CNAME x.dcv.edge.example",
+		"set api.example.com CNAME x.edge.example"
+	noDCV := fleet.DNSVerdict{
+		Reason: fleet.ReasonDNSMissing, Message: "_acme-challenge.api.example.com has no CNAME", Action: setDCV,
+	}
 	unproved := noDCV
 	unproved.Message += ", and pointing api.example.com at the edge's addresses does not prove ownership"
 	unproved.Action += ", or _edgefleet.api.example.com TXT x.edge.example"
@@ -96,37 +101,92 @@ func TestCheckHost(t *testing.T) {
 	}{
 		{"no records", nil, fleet.DNSFinding{
 			Certificate: noDCV,
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "api.example.com has no CNAME and no address", Action: setTraffic},
+			Traffic: fleet.DNSVerdict{
+				Reason: fleet.ReasonDNSMissing, Message: "api.example.com has no CNAME and no address", Action: setTraffic,
+			},
 		}},
-		{"both records", []string{"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example."}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
+		{
+			"both records", []string{
+				"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example.",
+			}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true},
+		},
 		{"both records via CNAME chains", []string{
 			"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example.",
 			"api.example.com. CNAME b.example.com.", "b.example.com. CNAME x.edge.example.",
 		}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
-		{"both point elsewhere", []string{"_acme-challenge.api.example.com. CNAME y.dcv.edge.example.", "api.example.com. CNAME old.cdn.example.", "old.cdn.example. A 203.0.113.1"}, fleet.DNSFinding{
-			Certificate: fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "_acme-challenge.api.example.com is a CNAME to y.dcv.edge.example", Action: setDCV},
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to old.cdn.example", Action: setTraffic},
-		}},
+		{
+			"both point elsewhere", []string{
+				"_acme-challenge.api.example.com. CNAME y.dcv.edge.example.", "api.example.com. CNAME old.cdn.example.",
+				"old.cdn.example. A 203.0.113.1",
+			}, fleet.DNSFinding{
+				Certificate: fleet.DNSVerdict{
+					Reason:  fleet.ReasonDNSWrongTarget,
+					Message: "_acme-challenge.api.example.com is a CNAME to y.dcv.edge.example", Action: setDCV,
+				},
+				Traffic: fleet.DNSVerdict{
+					Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to old.cdn.example",
+					Action: setTraffic,
+				},
+			},
+		},
 		{"dangling CNAME", []string{"api.example.com. CNAME gone.example."}, fleet.DNSFinding{
 			Certificate: noDCV,
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to gone.example, which has no address", Action: setTraffic},
+			Traffic: fleet.DNSVerdict{
+				Reason:  fleet.ReasonDNSWrongTarget,
+				Message: "api.example.com is a CNAME to gone.example, which has no address", Action: setTraffic,
+			},
 		}},
-		{"subset of edge addresses with ownership record", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1", "_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\""}, fleet.DNSFinding{Certificate: noDCV, Traffic: ok, OwnershipProven: true}},
+		{
+			"subset of edge addresses with ownership record",
+			[]string{
+				"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1",
+				"_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\"",
+			},
+			fleet.DNSFinding{Certificate: noDCV, Traffic: ok, OwnershipProven: true},
+		},
 		{"edge address only", []string{"api.example.com. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
-		{"ownership record of another host", []string{"api.example.com. A 192.0.2.1", "_edgefleet.api.example.com. TXT y.edge.example"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
-		{"alias of another host", []string{"api.example.com. CNAME www.example.com.", "www.example.com. CNAME y.edge.example.", "y.edge.example. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
+		{
+			"ownership record of another host",
+			[]string{"api.example.com. A 192.0.2.1", "_edgefleet.api.example.com. TXT y.edge.example"},
+			fleet.DNSFinding{Certificate: unproved, Traffic: ok},
+		},
+		{
+			"alias of another host", []string{
+				"api.example.com. CNAME www.example.com.", "www.example.com. CNAME y.edge.example.",
+				"y.edge.example. A 192.0.2.1",
+			}, fleet.DNSFinding{Certificate: unproved, Traffic: ok},
+		},
 		{"origin's address", []string{"api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
 			Certificate: noDCV,
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com has the addresses 203.0.113.1, which are not the edge's", Action: setTraffic},
+			Traffic: fleet.DNSVerdict{
+				Reason:  fleet.ReasonDNSWrongTarget,
+				Message: "api.example.com has the addresses 203.0.113.1, which are not the edge's", Action: setTraffic,
+			},
 		}},
-		{"edge and origin addresses", []string{"api.example.com. A 192.0.2.1", "api.example.com. A 203.0.113.1"}, fleet.DNSFinding{
-			Certificate: noDCV,
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSPartial, Message: "api.example.com has addresses of the edge and others: 203.0.113.1", Action: "remove 203.0.113.1, or " + setTraffic},
-		}},
-		{"stale AAAA record", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::bad"}, fleet.DNSFinding{
-			Certificate: noDCV,
-			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSConflictAAAA, Message: "api.example.com has the edge's IPv4 addresses, but its AAAA record 2001:db8::bad is not the edge's", Action: "remove api.example.com AAAA 2001:db8::bad"},
-		}},
+		{
+			"edge and origin addresses",
+			[]string{"api.example.com. A 192.0.2.1", "api.example.com. A 203.0.113.1"},
+			fleet.DNSFinding{
+				Certificate: noDCV,
+				Traffic: fleet.DNSVerdict{
+					Reason:  fleet.ReasonDNSPartial,
+					Message: "api.example.com has addresses of the edge and others: 203.0.113.1",
+					Action:  "remove 203.0.113.1, or " + setTraffic,
+				},
+			},
+		},
+		{
+			"stale AAAA record",
+			[]string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::bad"},
+			fleet.DNSFinding{
+				Certificate: noDCV,
+				Traffic: fleet.DNSVerdict{
+					Reason:  fleet.ReasonDNSConflictAAAA,
+					Message: "api.example.com has the edge's IPv4 addresses, but its AAAA record 2001:db8::bad is not the edge's",
+					Action:  "remove api.example.com AAAA 2001:db8::bad",
+				},
+			},
+		},
 	} {
 		for _, transport := range []string{"udp", "tcp"} {
 			t.Run(tc.name+" by "+transport, func(t *testing.T) {
@@ -146,8 +206,10 @@ func TestCheckHost(t *testing.T) {
 
 func TestCheckHost_Apex(t *testing.T) {
 	r := check.Resolver{Servers: []string{resolver(t, false)}}
-	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge[1:])
-	if want := "set example.com A 192.0.2.2, example.com AAAA 2001:db8::1, _edgefleet.example.com TXT x.edge.example"; err != nil || got.Traffic.Action != want {
+	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "example.com", Desired: fleet.HostDesired{Label: "x"}}, zone,
+		edge[1:])
+	if want := "set example.com A 192.0.2.2, example.com AAAA 2001:db8::1, _edgefleet.example.com TXT x.edge.example"; err != nil ||
+		got.Traffic.Action != want {
 		t.Errorf("%+v, %v", got.Traffic, err)
 	}
 }
@@ -163,9 +225,13 @@ func TestServfail(t *testing.T) {
 			t.Errorf("%+v", v)
 		}
 	}
-	loop := check.Resolver{Servers: []string{resolver(t, false, "_acme-challenge.api.example.com. CNAME _acme-challenge.api.example.com.")}}
-	got, err = loop.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge)
-	if err != nil || got.Certificate.Reason != fleet.ReasonDNSServfail || !strings.Contains(got.Certificate.Message, "CNAMEs in a row") {
+	loop := check.Resolver{
+		Servers: []string{resolver(t, false, "_acme-challenge.api.example.com. CNAME _acme-challenge.api.example.com.")},
+	}
+	got, err = loop.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}},
+		zone, edge)
+	if err != nil || got.Certificate.Reason != fleet.ReasonDNSServfail ||
+		!strings.Contains(got.Certificate.Message, "CNAMEs in a row") {
 		t.Errorf("a loop: %+v, %v", got, err)
 	}
 }
@@ -180,7 +246,8 @@ func TestResolver_Failover(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := check.Resolver{Servers: []string{downAddr, resolver(t, false, "api.example.com. CNAME x.edge.example.")}}
-	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge)
+	got, err := r.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}},
+		zone, edge)
 	if err != nil || !got.Traffic.OK {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -190,13 +257,17 @@ func TestResolver_Failover(t *testing.T) {
 		t.Errorf("canceled: %v", err)
 	}
 	none := check.Resolver{}
-	if got, err := none.CheckHost(t.Context(), fleet.Host{Name: "api.example.com"}, zone, edge); err != nil || !strings.Contains(got.Traffic.Message, "set resolvers") {
+	if got, err := none.CheckHost(t.Context(), fleet.Host{Name: "api.example.com"}, zone, edge); err != nil ||
+		!strings.Contains(got.Traffic.Message, "set resolvers") {
 		t.Errorf("no resolvers: %+v, %v", got, err)
 	}
 }
 
 func TestCheckDelegation(t *testing.T) {
-	want := []authority.NameServer{{Name: "ns1.edge.example", Addr: netip.MustParseAddr("192.0.2.1")}, {Name: "ns2.edge.example", Addr: netip.MustParseAddr("2001:db8::2")}}
+	want := []authority.NameServer{
+		{Name: "ns1.edge.example", Addr: netip.MustParseAddr("192.0.2.1")},
+		{Name: "ns2.edge.example", Addr: netip.MustParseAddr("2001:db8::2")},
+	}
 	set := "set in the zone example: edge.example NS ns1.edge.example; ns1.edge.example A 192.0.2.1; edge.example NS ns2.edge.example; ns2.edge.example AAAA 2001:db8::2"
 	for _, tc := range []struct {
 		name    string
@@ -204,9 +275,17 @@ func TestCheckDelegation(t *testing.T) {
 		state   fleet.CheckState
 		detail  string
 	}{
-		{"correct", []string{"edge.example. NS ns2.edge.example.", "edge.example. NS NS1.edge.example."}, fleet.CheckOK, "edge.example is delegated to ns1.edge.example, ns2.edge.example"},
+		{
+			"correct",
+			[]string{"edge.example. NS ns2.edge.example.", "edge.example. NS NS1.edge.example."},
+			fleet.CheckOK, "edge.example is delegated to ns1.edge.example, ns2.edge.example",
+		},
 		{"not delegated", nil, fleet.CheckFail, "edge.example is not delegated; " + set},
-		{"wrong servers", []string{"edge.example. NS ns1.edge.example.", "edge.example. NS ns.old.example."}, fleet.CheckFail, "edge.example is delegated to ns.old.example, ns1.edge.example; " + set},
+		{
+			"wrong servers",
+			[]string{"edge.example. NS ns1.edge.example.", "edge.example. NS ns.old.example."},
+			fleet.CheckFail, "edge.example is delegated to ns.old.example, ns1.edge.example; " + set,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := check.Resolver{Servers: []string{resolver(t, false, tc.records...)}}
@@ -242,10 +321,17 @@ func TestSystemResolvers(t *testing.T) {
 }
 
 func TestCheckHost_Wildcard(t *testing.T) {
-	r := check.Resolver{Servers: []string{resolver(t, false, "_acme-challenge.shop.example.com. CNAME x.dcv.edge.example.", "edgefleet-check.shop.example.com. CNAME x.edge.example.")}}
+	r := check.Resolver{
+		Servers: []string{
+			resolver(t, false, "_acme-challenge.shop.example.com. CNAME x.dcv.edge.example.",
+				"edgefleet-check.shop.example.com. CNAME x.edge.example."),
+		},
+	}
 	h := fleet.Host{Name: "*.shop.example.com", Desired: fleet.HostDesired{Label: "x"}}
 	got, err := r.CheckHost(t.Context(), h, zone, edge)
-	want := fleet.DNSFinding{Certificate: fleet.DNSVerdict{OK: true}, Traffic: fleet.DNSVerdict{OK: true}, DNSOnly: true, OwnershipProven: true}
+	want := fleet.DNSFinding{
+		Certificate: fleet.DNSVerdict{OK: true}, Traffic: fleet.DNSVerdict{OK: true}, DNSOnly: true, OwnershipProven: true,
+	}
 	if d := cmp.Diff(want, got); err != nil || d != "" {
 		t.Error(err, d)
 	}
@@ -255,7 +341,8 @@ func TestCheckHost_Wildcard(t *testing.T) {
 		{Purpose: "certificate", Name: "_acme-challenge.shop.example.com", Type: "CNAME", Value: "y.dcv.edge.example"},
 		{Purpose: "traffic", Name: "*.shop.example.com", Type: "CNAME", Value: "y.edge.example"},
 	}
-	if d := cmp.Diff(records, h.Records(zone)); err != nil || d != "" || got.Traffic.Action != "set *.shop.example.com CNAME y.edge.example" {
+	if d := cmp.Diff(records, h.Records(zone)); err != nil || d != "" ||
+		got.Traffic.Action != "set *.shop.example.com CNAME y.edge.example" {
 		t.Errorf("%v %s %+v", err, d, got)
 	}
 }

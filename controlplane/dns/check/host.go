@@ -18,14 +18,17 @@ import (
 // CheckHost checks the certificate and traffic records that h's owner must point to zone. edge contains the edge's
 // addresses, which an apex or a flattened CNAME resolves to instead. DNS failures are reported in the finding. The only
 // error is the end of ctx.
-func (r *Resolver) CheckHost(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
+func (r *Resolver) CheckHost(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr,
+) (fleet.DNSFinding, error) {
 	f := fleet.DNSFinding{Certificate: r.checkCertificate(ctx, h, zone)}
 	f.Traffic, f.OwnershipProven = r.checkTraffic(ctx, h, zone, edge)
 	_, f.DNSOnly = h.Name.Wildcard()
 	if f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly {
 		f.OwnershipProven = r.hasOwnershipProof(ctx, h, zone)
 	}
-	if c := &f.Certificate; f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly && (c.Reason == fleet.ReasonDNSMissing || c.Reason == fleet.ReasonDNSWrongTarget) {
+	if c := &f.Certificate; f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly && (c.Reason == fleet.ReasonDNSMissing ||
+		c.Reason == fleet.ReasonDNSWrongTarget) {
 		c.Message += fmt.Sprintf(", and pointing %s at the edge's addresses does not prove ownership", h.Name)
 		c.Action += fmt.Sprintf(", or %s TXT %s", h.Name.ProofName(), h.TrafficName(zone))
 	}
@@ -47,7 +50,9 @@ func (r *Resolver) checkCertificate(ctx context.Context, h fleet.Host, zone flee
 	case len(targets) == 0:
 		return fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: name + " has no CNAME", Action: action}
 	}
-	return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: action}
+	return fleet.DNSVerdict{
+		Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: action,
+	}
 }
 
 // hasOwnershipProof reports whether h's TXT record names its label. A failed lookup returns false.
@@ -60,7 +65,9 @@ func (r *Resolver) hasOwnershipProof(ctx context.Context, h fleet.Host, zone fle
 }
 
 // checkTraffic checks where h resolves to. viaCNAME reports whether it does so through a CNAME to h's label.
-func (r *Resolver) checkTraffic(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (v fleet.DNSVerdict, viaCNAME bool) {
+func (r *Resolver) checkTraffic(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr,
+) (v fleet.DNSVerdict, viaCNAME bool) {
 	name, want := string(h.Name.ProbeName()), h.TrafficName(zone)
 	targets, err := r.chain(ctx, name, want)
 	if len(targets) > 0 && targets[len(targets)-1] == want {
@@ -99,18 +106,23 @@ func evaluateAddrs(name, set string, targets []string, v4, v6, edge []netip.Addr
 		return fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: name + " has no CNAME and no address", Action: set}
 	case !slices.ContainsFunc(all, isEdge) && proxyOf(targets, all) != "":
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSProxied, Message: fmt.Sprintf("%s resolves to %s, which belongs to the proxy of %s", name, formatAddrs(all), proxyOf(targets, all)),
+			Reason: fleet.ReasonDNSProxied, Message: fmt.Sprintf("%s resolves to %s, which belongs to the proxy of %s",
+				name, formatAddrs(all), proxyOf(targets, all)),
 			Action: fmt.Sprintf("disable the proxy for %s (DNS only) and %s", name, set),
 		}
 	case len(all) == 0:
-		return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s, which has no address", name, targets[len(targets)-1]), Action: set}
+		return fleet.DNSVerdict{
+			Reason:  fleet.ReasonDNSWrongTarget,
+			Message: fmt.Sprintf("%s is a CNAME to %s, which has no address", name, targets[len(targets)-1]), Action: set,
+		}
 	case !slices.ContainsFunc(all, foreign):
 		return fleet.DNSVerdict{OK: true}
 	case len(v4) > 0 && !slices.ContainsFunc(v4, foreign):
 		bad := formatAddrs(slices.DeleteFunc(v6, isEdge))
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonDNSConflictAAAA, Message: fmt.Sprintf("%s has the edge's IPv4 addresses, but its AAAA record %s is not the edge's", name, bad),
-			Action: fmt.Sprintf("remove %s AAAA %s", name, bad),
+			Reason:  fleet.ReasonDNSConflictAAAA,
+			Message: fmt.Sprintf("%s has the edge's IPv4 addresses, but its AAAA record %s is not the edge's", name, bad),
+			Action:  fmt.Sprintf("remove %s AAAA %s", name, bad),
 		}
 	case slices.ContainsFunc(all, isEdge):
 		bad := formatAddrs(slices.DeleteFunc(all, isEdge))
@@ -119,9 +131,14 @@ func evaluateAddrs(name, set string, targets []string, v4, v6, edge []netip.Addr
 			Action: fmt.Sprintf("remove %s, or %s", bad, set),
 		}
 	case len(targets) > 0:
-		return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: set}
+		return fleet.DNSVerdict{
+			Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s is a CNAME to %s", name, targets[0]), Action: set,
+		}
 	}
-	return fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: fmt.Sprintf("%s has the addresses %s, which are not the edge's", name, formatAddrs(all)), Action: set}
+	return fleet.DNSVerdict{
+		Reason:  fleet.ReasonDNSWrongTarget,
+		Message: fmt.Sprintf("%s has the addresses %s, which are not the edge's", name, formatAddrs(all)), Action: set,
+	}
 }
 
 func (r *Resolver) addresses(ctx context.Context, name string, qtype uint16) ([]netip.Addr, error) {
@@ -152,7 +169,9 @@ func servfail(name string, err error) fleet.DNSVerdict {
 	if bogus, ok := errors.AsType[bogusError](err); ok {
 		return fleet.DNSVerdict{
 			Reason: fleet.ReasonDNSSECBogus, Message: bogus.Error(),
-			Action: fmt.Sprintf("fix DNSSEC for the zone of %s: update the DS record at the registrar to match the zone's keys, or remove it", bogus.name),
+			Action: fmt.Sprintf(
+				"fix DNSSEC for the zone of %s: update the DS record at the registrar to match the zone's keys, or remove it",
+				bogus.name),
 		}
 	}
 	return fleet.DNSVerdict{
@@ -184,12 +203,18 @@ var proxies = []struct {
 }{
 	{
 		"Cloudflare", networks(
-			"173.245.48.0/20", "103.21.244.0/22", "103.22.200.0/22", "103.31.4.0/22", "141.101.64.0/18", "108.162.192.0/18", "190.93.240.0/20", "188.114.96.0/20",
-			"197.234.240.0/22", "198.41.128.0/17", "162.158.0.0/15", "104.16.0.0/13", "104.24.0.0/14", "172.64.0.0/13", "131.0.72.0/22",
-			"2400:cb00::/32", "2606:4700::/32", "2803:f800::/32", "2405:b500::/32", "2405:8100::/32", "2a06:98c0::/29", "2c0f:f248::/32",
+			"173.245.48.0/20", "103.21.244.0/22", "103.22.200.0/22", "103.31.4.0/22", "141.101.64.0/18",
+			"108.162.192.0/18", "190.93.240.0/20", "188.114.96.0/20",
+			"197.234.240.0/22", "198.41.128.0/17", "162.158.0.0/15", "104.16.0.0/13", "104.24.0.0/14", "172.64.0.0/13",
+			"131.0.72.0/22",
+			"2400:cb00::/32", "2606:4700::/32", "2803:f800::/32", "2405:b500::/32", "2405:8100::/32", "2a06:98c0::/29",
+			"2c0f:f248::/32",
 		), []string{"cdn.cloudflare.net"},
 	},
-	{"Fastly", networks("151.101.0.0/16", "199.232.0.0/16", "146.75.0.0/17", "2a04:4e40::/32", "2a04:4e42::/32"), []string{"fastly.net", "fastlylb.net"}},
+	{
+		"Fastly", networks("151.101.0.0/16", "199.232.0.0/16", "146.75.0.0/17", "2a04:4e40::/32", "2a04:4e42::/32"),
+		[]string{"fastly.net", "fastlylb.net"},
+	},
 	{"Amazon CloudFront", nil, []string{"cloudfront.net"}},
 	{"Akamai", nil, []string{"edgekey.net", "edgesuite.net", "akamaiedge.net", "akamai.net"}},
 	{"Azure Front Door", nil, []string{"azurefd.net", "azureedge.net"}},

@@ -21,7 +21,9 @@ const maxProbes = 4
 // Preflight checks for problems that would make a CA reject an order for h with the given challenge type. Every
 // authoritative server must have the record, the edges must be reachable on port 80 (HTTP-01) or 443 (TLS-ALPN-01), and
 // CAA must allow the CA. CAA is skipped if ca has no domains. The only error is the end of ctx.
-func (r *Resolver) Preflight(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error) {
+func (r *Resolver) Preflight(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity,
+) (fleet.DNSVerdict, error) {
 	v := r.preflight(ctx, h, zone, edge, via, ca)
 	if ctx.Err() != nil {
 		return fleet.DNSVerdict{}, fmt.Errorf("preflight of %s: %w", h.Name, context.Cause(ctx))
@@ -29,7 +31,9 @@ func (r *Resolver) Preflight(ctx context.Context, h fleet.Host, zone fleet.HostN
 	return v, nil
 }
 
-func (r *Resolver) preflight(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity) fleet.DNSVerdict {
+func (r *Resolver) preflight(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity,
+) fleet.DNSVerdict {
 	name, want := h.Name.ChallengeName(), h.DCVName(zone)
 	if via != fleet.ChallengeDNS01 {
 		name, want = string(h.Name), h.TrafficName(zone)
@@ -53,7 +57,9 @@ func (r *Resolver) checkPropagation(ctx context.Context, name, want string, edge
 	}
 	hop := name
 	for _, target := range targets {
-		v := r.checkConsistency(ctx, hop, []uint16{dns.TypeCNAME}, func(rrs []dns.RR) string { return cnameMismatch(rrs, hop, target) })
+		v := r.checkConsistency(ctx, hop, []uint16{dns.TypeCNAME}, func(rrs []dns.RR) string {
+			return cnameMismatch(rrs, hop, target)
+		})
 		if !v.OK {
 			return v
 		}
@@ -61,7 +67,9 @@ func (r *Resolver) checkPropagation(ctx context.Context, name, want string, edge
 			return v
 		}
 	}
-	return r.checkConsistency(ctx, hop, []uint16{dns.TypeA, dns.TypeAAAA}, func(rrs []dns.RR) string { return addrMismatch(rrs, hop, edge) })
+	return r.checkConsistency(ctx, hop, []uint16{dns.TypeA, dns.TypeAAAA}, func(rrs []dns.RR) string {
+		return addrMismatch(rrs, hop, edge)
+	})
 }
 
 func cnameMismatch(rrs []dns.RR, name, target string) string {
@@ -114,7 +122,9 @@ func (r *Resolver) port(via fleet.ChallengeType) uint16 {
 }
 
 // probeEdges connects to port on the addresses of h that belong to the edge. It never dials other addresses.
-func (r *Resolver) probeEdges(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, port uint16) fleet.DNSVerdict {
+func (r *Resolver) probeEdges(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, port uint16,
+) fleet.DNSVerdict {
 	var addrs []netip.Addr
 	for _, t := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		a, err := r.addresses(ctx, string(h.Name), t)
@@ -131,12 +141,14 @@ func (r *Resolver) probeEdges(ctx context.Context, h fleet.Host, zone fleet.Host
 			_ = conn.Close() // only a probe
 			continue
 		}
-		if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) {
+		if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EHOSTUNREACH) ||
+			errors.Is(err, syscall.EADDRNOTAVAIL) {
 			continue // this member has no route, for example no IPv6, but the CA may have
 		}
 		return fleet.DNSVerdict{
-			Reason: fleet.ReasonHTTPUnreachable, Message: fmt.Sprintf("port %d of the edge %s is unreachable: %v", port, a, dialCause(err)),
-			Action: fmt.Sprintf("open the port or set %s CNAME %s", h.Name.ChallengeName(), h.DCVName(zone)),
+			Reason:  fleet.ReasonHTTPUnreachable,
+			Message: fmt.Sprintf("port %d of the edge %s is unreachable: %v", port, a, dialCause(err)),
+			Action:  fmt.Sprintf("open the port or set %s CNAME %s", h.Name.ChallengeName(), h.DCVName(zone)),
 		}
 	}
 	return fleet.DNSVerdict{OK: true}

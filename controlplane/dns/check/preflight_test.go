@@ -113,7 +113,8 @@ func (u *fakeDNS) handler(addr string) dns.HandlerFunc {
 
 // names delegates example.com to two name servers.
 var names = []string{
-	"example.com. NS ns1.example.com.", "example.com. NS ns2.example.com.", "ns1.example.com. A 127.0.0.2", "ns2.example.com. A 127.0.0.3",
+	"example.com. NS ns1.example.com.", "example.com. NS ns2.example.com.", "ns1.example.com. A 127.0.0.2",
+	"ns2.example.com. A 127.0.0.3",
 }
 
 const (
@@ -135,75 +136,177 @@ func TestPreflight(t *testing.T) {
 		wantMessages []string
 		wantAction   string
 	}{
-		{name: "every name server has the record", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {dcv}}}},
 		{
-			name: "record missing on one name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}},
-			reason: fleet.ReasonDNSPartial, wantMessages: []string{"ns2.example.com (127.0.0.3) reports that _acme-challenge.api.example.com has no CNAME", "ns1.example.com (127.0.0.2) has the correct record"}, wantAction: "every name server of example.com",
+			name: "every name server has the record",
+			fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {dcv}}},
 		},
 		{
-			name: "outdated record on one name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {"_acme-challenge.api.example.com. CNAME y.dcv.edge.example."}}},
+			name:   "record missing on one name server",
+			fake:   &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{
+				"ns2.example.com (127.0.0.3) reports that _acme-challenge.api.example.com has no CNAME",
+				"ns1.example.com (127.0.0.2) has the correct record",
+			}, wantAction: "every name server of example.com",
+		},
+		{
+			name: "outdated record on one name server",
+			fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": with(dcv), "127.0.0.2": {dcv},
+					"127.0.0.3": {"_acme-challenge.api.example.com. CNAME y.dcv.edge.example."},
+				},
+			},
 			reason: fleet.ReasonDNSPartial, wantMessages: []string{"is a CNAME to y.dcv.edge.example"},
 		},
 		{
-			name: "record only in the resolver cache", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}},
-			reason: fleet.ReasonDNSPartial, wantMessages: []string{"still cache"}, wantAction: "set the record at the name servers of example.com",
+			name:   "record only in the resolver cache",
+			fake:   &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}},
+			reason: fleet.ReasonDNSPartial, wantMessages: []string{"still cache"},
+			wantAction: "set the record at the name servers of example.com",
 		},
-		{name: "one failing name server", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.3": dns.RcodeServerFailure}}},
 		{
-			name: "all name servers fail", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}, rcodes: map[string]int{"127.0.0.2": dns.RcodeRefused, "127.0.0.3": dns.RcodeServerFailure}},
-			reason: fleet.ReasonDNSServfail, wantMessages: []string{"no name server of example.com answers", "ns1.example.com (127.0.0.2): REFUSED", "SERVFAIL"},
+			name: "one failing name server",
+			fake: &fakeDNS{
+				servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {dcv}, "127.0.0.3": {}},
+				rcodes:  map[string]int{"127.0.0.3": dns.RcodeServerFailure},
+			},
+		},
+		{
+			name: "all name servers fail", fake: &fakeDNS{
+				servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}},
+				rcodes:  map[string]int{"127.0.0.2": dns.RcodeRefused, "127.0.0.3": dns.RcodeServerFailure},
+			},
+			reason: fleet.ReasonDNSServfail,
+			wantMessages: []string{
+				"no name server of example.com answers", "ns1.example.com (127.0.0.2): REFUSED", "SERVFAIL",
+			},
 		},
 		{
 			name: "every hop is checked", fake: &fakeDNS{servers: map[string][]string{
-				"127.0.0.1": with("_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example."),
-				"127.0.0.2": {"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example."},
+				"127.0.0.1": with("_acme-challenge.api.example.com. CNAME a.example.com.",
+					"a.example.com. CNAME x.dcv.edge.example."),
+				"127.0.0.2": {
+					"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example.",
+				},
 				"127.0.0.3": {"_acme-challenge.api.example.com. CNAME a.example.com."},
 			}},
 			reason: fleet.ReasonDNSPartial, wantMessages: []string{"a.example.com has no CNAME"},
 		},
-		{name: "edge addresses on all name servers", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. AAAA 2001:db8::1"}}}},
 		{
-			name: "foreign address on one name server", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"}, "127.0.0.3": {"api.example.com. A 203.0.113.1"}}},
-			reason: fleet.ReasonDNSPartial, wantMessages: []string{"ns2.example.com (127.0.0.3) reports that api.example.com has the address 203.0.113.1"},
+			name: "edge addresses on all name servers",
+			via:  fleet.ChallengeHTTP01, fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"},
+					"127.0.0.3": {"api.example.com. AAAA 2001:db8::1"},
+				},
+			},
 		},
 		{
-			name: "a loop", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": with("_acme-challenge.api.example.com. CNAME b.example.com.", "b.example.com. CNAME _acme-challenge.api.example.com.")}},
+			name: "foreign address on one name server",
+			via:  fleet.ChallengeHTTP01, fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": with("api.example.com. A 192.0.2.1"), "127.0.0.2": {"api.example.com. A 192.0.2.1"},
+					"127.0.0.3": {"api.example.com. A 203.0.113.1"},
+				},
+			},
+			reason:       fleet.ReasonDNSPartial,
+			wantMessages: []string{"ns2.example.com (127.0.0.3) reports that api.example.com has the address 203.0.113.1"},
+		},
+		{
+			name: "a loop", fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": with("_acme-challenge.api.example.com. CNAME b.example.com.",
+						"b.example.com. CNAME _acme-challenge.api.example.com."),
+				},
+			},
 			reason: fleet.ReasonDNSServfail, wantMessages: []string{"CNAMEs in a row"},
 		},
 		{name: "no known name servers", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}}},
 		{
-			name: "CAA allows another CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`}}},
-			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"example.com allows only digicert.com"}, wantAction: `add example.com CAA 0 issue "letsencrypt.org"`,
-		},
-		{name: "CAA allows the CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`, `example.com. CAA 0 issue "LetsEncrypt.org; validationmethods=dns-01"`}}}},
-		{
-			name: "CAA allows another method", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; validationmethods=http-01,tls-alpn-01"`}}},
-			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"example.com allows letsencrypt.org only by http-01,tls-alpn-01"},
+			name:   "CAA allows another CA",
+			fake:   &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "digicert.com"`}}},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"example.com allows only digicert.com"},
+			wantAction: `add example.com CAA 0 issue "letsencrypt.org"`,
 		},
 		{
-			name: "CAA allows another account", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/2"`}}},
+			name: "CAA allows the CA", fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {
+						dcv, `example.com. CAA 0 issue "digicert.com"`,
+						`example.com. CAA 0 issue "LetsEncrypt.org; validationmethods=dns-01"`,
+					},
+				},
+			},
+		},
+		{
+			name: "CAA allows another method",
+			fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; validationmethods=http-01,tls-alpn-01"`},
+				},
+			},
+			reason:       fleet.ReasonCAAForbidden,
+			wantMessages: []string{"example.com allows letsencrypt.org only by http-01,tls-alpn-01"},
+		},
+		{
+			name: "CAA allows another account",
+			fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/2"`},
+				},
+			},
 			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"only for the account https://ca.example/acct/2"},
 		},
-		{name: "CAA allows the account", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/1"`}}}},
 		{
-			name: "CAA allows no CA", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `api.example.com. CAA 0 issue ";"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
-			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"api.example.com allows no certificate authority"}, wantAction: `add api.example.com CAA 0 issue "letsencrypt.org"`,
+			name: "CAA allows the account", fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {dcv, `example.com. CAA 0 issue "letsencrypt.org; accounturi=https://ca.example/acct/1"`},
+				},
+			},
 		},
-		{name: "CAA has only iodef", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 iodef "mailto:a@example.com"`}}}},
 		{
-			name: "unknown critical CAA property", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 128 tbs "unknown"`}}},
+			name: "CAA allows no CA", fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {dcv, `api.example.com. CAA 0 issue ";"`, `example.com. CAA 0 issue "letsencrypt.org"`},
+				},
+			},
+			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"api.example.com allows no certificate authority"},
+			wantAction: `add api.example.com CAA 0 issue "letsencrypt.org"`,
+		},
+		{
+			name: "CAA has only iodef", fake: &fakeDNS{
+				servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 0 iodef "mailto:a@example.com"`}},
+			},
+		},
+		{
+			name:   "unknown critical CAA property",
+			fake:   &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv, `example.com. CAA 128 tbs "unknown"`}}},
 			reason: fleet.ReasonCAAForbidden, wantMessages: []string{`critical CAA property "tbs"`},
 		},
 		{
-			name: "CAA is behind a CNAME", via: fleet.ChallengeHTTP01, fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {traffic, edges, `x.edge.example. CAA 0 issue "other.example"`, `example.com. CAA 0 issue "letsencrypt.org"`}}},
+			name: "CAA is behind a CNAME",
+			via:  fleet.ChallengeHTTP01, fake: &fakeDNS{
+				servers: map[string][]string{
+					"127.0.0.1": {
+						traffic, edges, `x.edge.example. CAA 0 issue "other.example"`,
+						`example.com. CAA 0 issue "letsencrypt.org"`,
+					},
+				},
+			},
 			reason: fleet.ReasonCAAForbidden, wantMessages: []string{"x.edge.example allows only other.example"},
 		},
 		{
-			name: "CAA cannot be looked up", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}, rcodes: map[string]int{"127.0.0.1 CAA api.example.com.": dns.RcodeServerFailure}},
-			reason: fleet.ReasonCAALookupFailed, wantMessages: []string{"SERVFAIL for api.example.com CAA"}, wantAction: "answer CAA queries",
+			name: "CAA cannot be looked up",
+			fake: &fakeDNS{
+				servers: map[string][]string{"127.0.0.1": {dcv}},
+				rcodes:  map[string]int{"127.0.0.1 CAA api.example.com.": dns.RcodeServerFailure},
+			},
+			reason: fleet.ReasonCAALookupFailed, wantMessages: []string{"SERVFAIL for api.example.com CAA"},
+			wantAction: "answer CAA queries",
 		},
 		{
-			name: "DNSSEC validation fails", fake: &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}, bogus: "example.com."},
+			name:   "DNSSEC validation fails",
+			fake:   &fakeDNS{servers: map[string][]string{"127.0.0.1": {dcv}}, bogus: "example.com."},
 			reason: fleet.ReasonDNSSECBogus, wantMessages: []string{"does not validate"}, wantAction: "DS record",
 		},
 	} {
@@ -231,7 +334,8 @@ func TestPreflight(t *testing.T) {
 
 func TestCAA_Issuewild(t *testing.T) {
 	u := fakeDNS{t: t, servers: map[string][]string{"127.0.0.1": {
-		`a.example. CAA 0 issue "letsencrypt.org"`, `b.example. CAA 0 issue "letsencrypt.org"`, `b.example. CAA 0 issuewild "other.example"`,
+		`a.example. CAA 0 issue "letsencrypt.org"`, `b.example. CAA 0 issue "letsencrypt.org"`,
+		`b.example. CAA 0 issuewild "other.example"`,
 	}}}
 	r := u.start()
 	var got []string
@@ -269,8 +373,12 @@ func TestPreflight_ProbesChallengePort(t *testing.T) {
 	if v := preflight(fleet.ChallengeTLSALPN01); !v.OK {
 		t.Errorf("port 443 is open: %+v", v)
 	}
-	for name, v := range map[string]fleet.DNSVerdict{"port 443 is closed": refused, "port 80 is closed": preflight(fleet.ChallengeHTTP01)} {
-		if v.Reason != fleet.ReasonHTTPUnreachable || !strings.Contains(v.Message, "port 1 of the edge 127.0.0.21 is unreachable") || !strings.Contains(v.Action, "x.dcv.edge.example") {
+	for name, v := range map[string]fleet.DNSVerdict{
+		"port 443 is closed": refused, "port 80 is closed": preflight(fleet.ChallengeHTTP01),
+	} {
+		if v.Reason != fleet.ReasonHTTPUnreachable ||
+			!strings.Contains(v.Message, "port 1 of the edge 127.0.0.21 is unreachable") ||
+			!strings.Contains(v.Action, "x.dcv.edge.example") {
 			t.Errorf("%s: %+v", name, v)
 		}
 	}
@@ -286,7 +394,8 @@ func TestPreflight_SkipsPrivateNameServers(t *testing.T) {
 	u := fakeDNS{t: t, servers: map[string][]string{"127.0.0.1": with(dcv), "127.0.0.2": {}, "127.0.0.3": {}}}
 	r := u.start()
 	r.Private = nil
-	v, err := r.Preflight(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge, fleet.ChallengeDNS01, fleet.CAIdentity{})
+	v, err := r.Preflight(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}},
+		zone, edge, fleet.ChallengeDNS01, fleet.CAIdentity{})
 	if err != nil || !v.OK || u.queries.Load() != 0 {
 		t.Errorf("Preflight() = %+v, %v with %d queries, want OK and none", v, err, u.queries.Load())
 	}
@@ -294,11 +403,14 @@ func TestPreflight_SkipsPrivateNameServers(t *testing.T) {
 
 func TestCheckHost_DetectsCDN(t *testing.T) {
 	for name, records := range map[string][]string{
-		"Cloudflare": {"api.example.com. A 104.16.1.1", "api.example.com. AAAA 2606:4700::1"}, "Amazon CloudFront": {"api.example.com. CNAME d1.cloudfront.net.", "d1.cloudfront.net. A 203.0.113.9"},
+		"Cloudflare":        {"api.example.com. A 104.16.1.1", "api.example.com. AAAA 2606:4700::1"},
+		"Amazon CloudFront": {"api.example.com. CNAME d1.cloudfront.net.", "d1.cloudfront.net. A 203.0.113.9"},
 	} {
 		r := check.Resolver{Servers: []string{resolver(t, false, records...)}}
-		got, err := r.CheckHost(t.Context(), fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge)
-		if err != nil || got.Traffic.Reason != fleet.ReasonDNSProxied || !strings.Contains(got.Traffic.Message, name) || !strings.Contains(got.Traffic.Action, "x.edge.example") {
+		got, err := r.CheckHost(t.Context(),
+			fleet.Host{Name: "api.example.com", Desired: fleet.HostDesired{Label: "x"}}, zone, edge)
+		if err != nil || got.Traffic.Reason != fleet.ReasonDNSProxied || !strings.Contains(got.Traffic.Message, name) ||
+			!strings.Contains(got.Traffic.Action, "x.edge.example") {
 			t.Errorf("%+v, %v", got.Traffic, err)
 		}
 	}

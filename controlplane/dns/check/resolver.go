@@ -113,7 +113,8 @@ type rcodeError struct {
 
 // Error implements error.
 func (e rcodeError) Error() string {
-	return fmt.Sprintf("%s for %s %s", dns.RcodeToString[e.rcode], strings.TrimSuffix(e.question.Name, "."), dns.TypeToString[e.question.Qtype])
+	return fmt.Sprintf("%s for %s %s", dns.RcodeToString[e.rcode], strings.TrimSuffix(e.question.Name, "."),
+		dns.TypeToString[e.question.Qtype])
 }
 
 // query sends req to one server, falling back to TCP if the response is truncated.
@@ -141,7 +142,8 @@ func roundTrip(ctx context.Context, network, server string, req *dns.Msg) (*dns.
 	if err != nil {
 		return nil, err
 	}
-	if len(m.Question) != 1 || m.Question[0].Qtype != req.Question[0].Qtype || !strings.EqualFold(m.Question[0].Name, req.Question[0].Name) {
+	if len(m.Question) != 1 || m.Question[0].Qtype != req.Question[0].Qtype ||
+		!strings.EqualFold(m.Question[0].Name, req.Question[0].Name) {
 		return nil, errors.New("response does not match the question")
 	}
 	return m, nil

@@ -40,7 +40,10 @@ func (in *Inspector) CheckDelegation(ctx context.Context) fleet.Check {
 // Describe describes the zone as served by this member.
 func (in *Inspector) Describe() apiv1.Zone {
 	apex := in.Source.Apex()
-	out := apiv1.Zone{Member: in.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []apiv1.ZoneNameServer{}, Sets: in.Source.state.Read().DNSSets()}
+	out := apiv1.Zone{
+		Member: in.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []apiv1.ZoneNameServer{},
+		Sets: in.Source.state.Read().DNSSets(),
+	}
 	if out.Sets == nil {
 		out.Sets = []fleet.DNSSet{}
 	}
@@ -114,18 +117,24 @@ func checkServer(ctx context.Context, name, addr string, apex dns.Apex) fleet.Ch
 	for _, network := range []string{"udp", "tcp"} {
 		remote, err := dns.QueryZone(ctx, network, addr, apex.Zone)
 		if err != nil {
-			c.Detail = fmt.Sprintf("%s did not answer for %s over %s: %v; check that it is running and that the firewall allows UDP and TCP port 53", addr, apex.Zone, strings.ToUpper(network), err)
+			c.Detail = fmt.Sprintf(
+				"%s did not answer for %s over %s: %v; check that it is running and that the firewall allows UDP and TCP port 53",
+				addr, apex.Zone, strings.ToUpper(network), err)
 			return c
 		}
 		// The difference uses serial number arithmetic (RFC 1982).
 		lag := int32(apex.Serial - remote.Serial)
 		c.Detail = fmt.Sprintf("serial %d over UDP and TCP", remote.Serial)
 		if lag > serialLag {
-			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("serial %d is %d behind this member's %d: the server has lost contact with the leader or is not receiving transfers", remote.Serial, lag, apex.Serial)
+			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf(
+				"serial %d is %d behind this member's %d: the server has lost contact with the leader or is not "+
+					"receiving transfers", remote.Serial, lag, apex.Serial)
 			return c
 		}
 		if !slices.Equal(names, remote.Servers) {
-			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("it lists name servers %s, but this member lists %s: use the same dns configuration on all members", strings.Join(remote.Servers, ", "), strings.Join(names, ", "))
+			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf(
+				"it lists name servers %s, but this member lists %s: use the same dns configuration on all members",
+				strings.Join(remote.Servers, ", "), strings.Join(names, ", "))
 			return c
 		}
 	}
@@ -140,7 +149,8 @@ func (in *Inspector) CheckRecordSets() fleet.Check {
 	inDNS := 0
 	for _, s := range in.Source.state.Read().DNSSets() {
 		if s.Frozen != nil {
-			frozen = append(frozen, fmt.Sprintf("%s: only %d of %d nodes have been healthy since %s", s.Key, s.Frozen.Healthy, s.Frozen.Expected, s.Frozen.Since.Format(time.RFC3339)))
+			frozen = append(frozen, fmt.Sprintf("%s: only %d of %d nodes have been healthy since %s", s.Key,
+				s.Frozen.Healthy, s.Frozen.Expected, s.Frozen.Since.Format(time.RFC3339)))
 		}
 		if len(s.Regions) > 0 {
 			continue
@@ -156,7 +166,8 @@ func (in *Inspector) CheckRecordSets() fleet.Check {
 	}
 	if len(frozen) > 0 {
 		c.State = fleet.CheckWarn
-		c.Detail = strings.Join(frozen, "; ") + "; withdrawals are suspended because so many failures suggest a partition between the control plane " +
+		c.Detail = strings.Join(frozen, "; ") +
+			"; withdrawals are suspended because so many failures suggest a partition between the control plane " +
 			"and the edge: see \"DNS withdrawal\" in the runbook; " + c.Detail
 	}
 	return c

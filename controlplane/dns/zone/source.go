@@ -249,7 +249,8 @@ func (z *Source) nodesInDNS() []observability.Sample {
 	var out []observability.Sample
 	for _, s := range z.state.Read().DNSSets() {
 		if len(s.Regions) == 0 {
-			out = append(out, observability.Sample{Value: float64(len(s.Nodes)), Attrs: setAttrs(s, "in")}, observability.Sample{Value: float64(len(s.Removed)), Attrs: setAttrs(s, "out")})
+			out = append(out, observability.Sample{Value: float64(len(s.Nodes)), Attrs: setAttrs(s, "in")},
+				observability.Sample{Value: float64(len(s.Removed)), Attrs: setAttrs(s, "out")})
 		}
 	}
 	return out

@@ -35,10 +35,15 @@ func newEdgeZone(t *testing.T) *edgeZone {
 	z.write(func(tx *state.Tx) {
 		tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example", Incarnation: 1}})
 		for i, id := range []fleet.MemberID{"m1", "m2", "m3"} {
-			tx.PutMember(fleet.Member{ID: id, DNS: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)}), 53).String()})
+			tx.PutMember(fleet.Member{
+				ID: id, DNS: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)}), 53).String(),
+			})
 		}
 		tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: "default"}})
-		for label, h := range map[string]fleet.Host{"all": {Name: "a.example.com"}, "eu": {Name: "b.example.com", Spec: fleet.HostSpec{Regions: []fleet.RegionName{"eu"}}}} {
+		for label, h := range map[string]fleet.Host{
+			"all": {Name: "a.example.com"},
+			"eu":  {Name: "b.example.com", Spec: fleet.HostSpec{Regions: []fleet.RegionName{"eu"}}},
+		} {
 			h.Tenant, h.Desired.Label = "acme", label
 			tx.PutHost(h)
 			tx.PutLabel(fleet.Label{Label: label, Host: h.Name})
@@ -52,7 +57,9 @@ func newEdgeZone(t *testing.T) *edgeZone {
 
 func zoneNode(id fleet.NodeID, region fleet.RegionName, last byte) fleet.Node {
 	return fleet.Node{
-		ID: id, Spec: fleet.NodeSpec{Group: "default", Region: region, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, last})}},
+		ID: id, Spec: fleet.NodeSpec{
+			Group: "default", Region: region, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, last})},
+		},
 		Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true},
 	}
 }
@@ -92,7 +99,8 @@ func TestZone_NameServerNamesAreStable(t *testing.T) {
 	server := func(name fleet.HostName, addr string) dns.NameServer {
 		return dns.NameServer{Name: name, Addr: netip.MustParseAddr(addr)}
 	}
-	m1, m2, m3 := server("m1.ns.edge.example", "192.0.2.1"), server("m2.ns.edge.example", "192.0.2.2"), server("m3.ns.edge.example", "192.0.2.3")
+	m1, m2, m3 := server("m1.ns.edge.example", "192.0.2.1"), server("m2.ns.edge.example", "192.0.2.2"),
+		server("m3.ns.edge.example", "192.0.2.3")
 	external := dns.NameServer{Name: "ns.example.net"}
 	addrs := cmp.Comparer(func(a, b netip.Addr) bool { return a == b })
 	if d := cmp.Diff([]dns.NameServer{m1, m2, m3, external}, z.src.Apex().Servers, addrs); d != "" {
@@ -125,7 +133,9 @@ func TestZone_FollowsState(t *testing.T) {
 	// The node returns only when the record set includes it.
 	z.write(func(tx *state.Tx) {
 		tx.PutNode(zoneNode("n2", "us", 2))
-		tx.PutDNSSet(fleet.DNSSet{Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1"}, Removed: []fleet.DNSRemoval{{Node: "n2"}}})
+		tx.PutDNSSet(fleet.DNSSet{
+			Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1"}, Removed: []fleet.DNSRemoval{{Node: "n2"}},
+		})
 	})
 	z.expectAddrs(t, "all", "198.51.100.1")
 	z.write(func(tx *state.Tx) {
@@ -195,17 +205,25 @@ func TestZone_ChallengeWithdrawsLaggingNodes(t *testing.T) {
 	z := newEdgeZone(t)
 	z.write(func(tx *state.Tx) {
 		for i, label := range []string{"other", "past"} {
-			h := fleet.Host{Name: fleet.HostName(label + ".example.com"), Tenant: "acme", Desired: fleet.HostDesired{Label: label}}
+			h := fleet.Host{
+				Name: fleet.HostName(label + ".example.com"), Tenant: "acme", Desired: fleet.HostDesired{Label: label},
+			}
 			tx.PutHost(h)
 			tx.PutLabel(fleet.Label{Label: label, Host: h.Name})
 			if i == 1 {
-				tx.PutChallenge(fleet.Challenge{Host: h.Name, Type: fleet.ChallengeHTTP01, Token: "t", Exclusion: &fleet.ChallengeExclusion{Nodes: []fleet.NodeID{"n2"}, Until: time.Now().Add(-time.Second)}})
+				tx.PutChallenge(fleet.Challenge{
+					Host: h.Name, Type: fleet.ChallengeHTTP01, Token: "t",
+					Exclusion: &fleet.ChallengeExclusion{Nodes: []fleet.NodeID{"n2"}, Until: time.Now().Add(-time.Second)},
+				})
 			}
 		}
 	})
 	out := func(ids ...fleet.NodeID) {
 		z.write(func(tx *state.Tx) {
-			tx.PutChallenge(fleet.Challenge{Host: "a.example.com", Type: fleet.ChallengeHTTP01, Token: "t", Exclusion: &fleet.ChallengeExclusion{Nodes: ids, Until: time.Now().Add(time.Hour)}})
+			tx.PutChallenge(fleet.Challenge{
+				Host: "a.example.com", Type: fleet.ChallengeHTTP01, Token: "t",
+				Exclusion: &fleet.ChallengeExclusion{Nodes: ids, Until: time.Now().Add(time.Hour)},
+			})
 		})
 	}
 	out("n2")
@@ -222,8 +240,9 @@ func TestZone_ChallengeWithdrawsLaggingNodes(t *testing.T) {
 
 func TestRoutesToEdge(t *testing.T) {
 	for reason, want := range map[string]string{
-		"": "yes", fleet.ReasonDNSPartial: "yes", fleet.ReasonDNSConflictAAAA: "yes", fleet.ReasonDNSMissing: "no", fleet.ReasonDNSWrongTarget: "no",
-		fleet.ReasonDNSServfail: "unknown", fleet.ReasonDNSSECBogus: "unknown",
+		"": "yes", fleet.ReasonDNSPartial: "yes", fleet.ReasonDNSConflictAAAA: "yes", fleet.ReasonDNSMissing: "no",
+		fleet.ReasonDNSWrongTarget: "no",
+		fleet.ReasonDNSServfail:    "unknown", fleet.ReasonDNSSECBogus: "unknown",
 	} {
 		here, err := routesToEdge(fleet.DNSVerdict{OK: reason == "", Reason: reason})
 		got := map[bool]string{true: "yes", false: "no"}[here]
@@ -278,12 +297,16 @@ func TestZone_WildcardSharesDCVRecord(t *testing.T) {
 	z := newEdgeZone(t)
 	server := z.serve(t)
 	base := fleet.Host{Name: "shop.example.com", Tenant: "acme", Desired: fleet.HostDesired{Label: "base"}}
-	wild := fleet.Host{Name: "*.shop.example.com", Tenant: "acme", Desired: fleet.HostDesired{Label: "wild", DCVLabel: "base"}}
+	wild := fleet.Host{
+		Name: "*.shop.example.com", Tenant: "acme", Desired: fleet.HostDesired{Label: "wild", DCVLabel: "base"},
+	}
 	if b, w := base.Records("edge.example")[0], wild.Records("edge.example")[0]; b != w {
 		t.Errorf("DCV records differ: %+v, %+v", b, w)
 	}
 	challenge := func(h fleet.Host, response string) fleet.Challenge {
-		return fleet.Challenge{Host: h.Name, Tenant: h.Tenant, Type: fleet.ChallengeDNS01, Token: response, Response: response}
+		return fleet.Challenge{
+			Host: h.Name, Tenant: h.Tenant, Type: fleet.ChallengeDNS01, Token: response, Response: response,
+		}
 	}
 	z.write(func(tx *state.Tx) {
 		for _, h := range []fleet.Host{base, wild} {
@@ -361,7 +384,9 @@ func TestZone_DeletedHostLabelIsNotReused(t *testing.T) {
 		tx.PutTenant(fleet.Tenant{ID: "beta", Spec: fleet.TenantSpec{Group: "default"}})
 		tx.PutHost(next)
 		tx.PutLabel(fleet.Label{Label: "next", Host: next.Name})
-		tx.PutChallenge(fleet.Challenge{Host: next.Name, Tenant: "beta", Type: fleet.ChallengeDNS01, Token: "t", Response: "beta's"})
+		tx.PutChallenge(fleet.Challenge{
+			Host: next.Name, Tenant: "beta", Type: fleet.ChallengeDNS01, Token: "t", Response: "beta's",
+		})
 	})
 	if got := query("old"); got != mdns.RcodeNameError {
 		t.Errorf("old label after another tenant claimed the name: %s, want NXDOMAIN", mdns.RcodeToString[got])

@@ -54,11 +54,16 @@ func testAggregate(t *testing.T, open Open) {
 		a    events.Aggregation
 		want []map[string]any
 	}{
-		"one number":              {events.Aggregation{Since: since}, []map[string]any{{"count": n(240)}}},
-		"the last day by default": {events.Aggregation{Select: []string{"count", "blocked"}}, []map[string]any{{"count": n(96), "blocked": n(64)}}},
-		"nothing":                 {events.Aggregation{Since: Now.Add(-100 * time.Hour), Until: since.Add(-time.Hour)}, nil},
+		"one number": {events.Aggregation{Since: since}, []map[string]any{{"count": n(240)}}},
+		"the last day by default": {
+			events.Aggregation{Select: []string{"count", "blocked"}}, []map[string]any{{"count": n(96), "blocked": n(64)}},
+		},
+		"nothing": {events.Aggregation{Since: Now.Add(-100 * time.Hour), Until: since.Add(-time.Hour)}, nil},
 		"numeric group descending": {
-			events.Aggregation{Since: since, GroupBy: []string{"response_status"}, OrderBy: []events.Order{{By: "response_status", Desc: true}}},
+			events.Aggregation{
+				Since: since, GroupBy: []string{"response_status"},
+				OrderBy: []events.Order{{By: "response_status", Desc: true}},
+			},
 			[]map[string]any{{"response_status": n(403), "count": n(160)}, {"response_status": n(99), "count": n(80)}},
 		},
 		"conditions": {
@@ -70,7 +75,11 @@ func testAggregate(t *testing.T, open Open) {
 			}},
 			[]map[string]any{{"path": "/1", "client_ip": "192.0.2.1", "count": n(40)}},
 		},
-		"prefix is literal": {events.Aggregation{Since: since, Where: []events.Condition{{Field: "path", Op: "prefix", Values: []string{"%"}}}}, nil},
+		"prefix is literal": {
+			events.Aggregation{
+				Since: since, Where: []events.Condition{{Field: "path", Op: "prefix", Values: []string{"%"}}},
+			}, nil,
+		},
 		"days, with the first and last": {
 			events.Aggregation{Since: since, GroupBy: []string{"day"}, Select: []string{"count", "first", "last"}},
 			[]map[string]any{
@@ -111,16 +120,22 @@ func testAggregateInvalid(t *testing.T, s Store) {
 		"unknown field":            {events.Aggregation{GroupBy: []string{"body"}}, "group_by"},
 		"duplicate field":          {events.Aggregation{GroupBy: []string{"path", "path"}}, "group_by"},
 		"order by ungrouped field": {events.Aggregation{OrderBy: []events.Order{{By: "path"}}}, "order_by"},
-		"unknown operator":         {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "like", Values: []string{"x"}}}}, "where"},
-		"no values":                {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "in"}}}, "where"},
-		"non-numeric status":       {events.Aggregation{Where: []events.Condition{{Field: "response_status", Op: "eq", Values: []string{"x"}}}}, "where"},
-		"limit too high":           {events.Aggregation{Limit: 101}, "limit"},
-		"empty time range":         {events.Aggregation{Since: Now, Until: Now}, "time_range"},
-		"malformed cursor":         {events.Aggregation{Cursor: "x"}, "cursor"},
-		"cursor of another query":  {events.Aggregation{GroupBy: []string{"host"}, Limit: 2, Cursor: p.Next}, "cursor"},
+		"unknown operator": {
+			events.Aggregation{Where: []events.Condition{{Field: "path", Op: "like", Values: []string{"x"}}}}, "where",
+		},
+		"no values": {events.Aggregation{Where: []events.Condition{{Field: "path", Op: "in"}}}, "where"},
+		"non-numeric status": {
+			events.Aggregation{Where: []events.Condition{{Field: "response_status", Op: "eq", Values: []string{"x"}}}},
+			"where",
+		},
+		"limit too high":          {events.Aggregation{Limit: 101}, "limit"},
+		"empty time range":        {events.Aggregation{Since: Now, Until: Now}, "time_range"},
+		"malformed cursor":        {events.Aggregation{Cursor: "x"}, "cursor"},
+		"cursor of another query": {events.Aggregation{GroupBy: []string{"host"}, Limit: 2, Cursor: p.Next}, "cursor"},
 	} {
 		tc.a.Tenant = "acme"
-		if _, err := s.Aggregate(t.Context(), tc.a); !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != tc.field {
+		if _, err := s.Aggregate(t.Context(), tc.a); !errors.Is(err, fleet.ErrInvalid) ||
+			fleet.AsError(err).Field != tc.field {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -84,7 +84,9 @@ func checkAttacks(t *testing.T, got []fleet.Attack) {
 		summaries = append(summaries, fmt.Sprintf("%s %d %d %s", a.Parameter, a.Hits, a.Blocked, a.Last.Sub(a.First)))
 	}
 	// Attacks are ordered by last hit, newest first, and then by group.
-	want := map[string]bool{"q 60 30 49h10m0s": true, "id 2 1 1m0s": true, "id 2 1 1h0m0s": true, "id 1 1 0s": true, " 1 0 0s": true}
+	want := map[string]bool{
+		"q 60 30 49h10m0s": true, "id 2 1 1m0s": true, "id 2 1 1h0m0s": true, "id 1 1 0s": true, " 1 0 0s": true,
+	}
 	if len(summaries) != len(want) {
 		t.Fatalf("%q", summaries)
 	}
@@ -120,7 +122,9 @@ func checkHits(t *testing.T, s Store, all []fleet.Attack) {
 			t.Errorf("another tenant's attack: %v", err)
 		}
 	}
-	for name, q := range map[string]events.AttackQuery{"cursor": {Tenant: "acme", Cursor: "x"}, "limit": {Tenant: "acme", Limit: 101}, "tenant": {}} {
+	for name, q := range map[string]events.AttackQuery{
+		"cursor": {Tenant: "acme", Cursor: "x"}, "limit": {Tenant: "acme", Limit: 101}, "tenant": {},
+	} {
 		if _, err := s.Attacks(t.Context(), q); !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != name {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -25,7 +25,8 @@ func testLedger(t *testing.T, open Open) {
 		t.Helper()
 		got, err := s.Ledger(t.Context(), q)
 		must(t, err)
-		if diff := cmp.Diff(accounts, got, cmpopts.IgnoreFields(fleet.EventLedger{}, "Explanation"), cmpopts.EquateEmpty()); diff != "" {
+		if diff := cmp.Diff(accounts, got, cmpopts.IgnoreFields(fleet.EventLedger{}, "Explanation"),
+			cmpopts.EquateEmpty()); diff != "" {
 			t.Errorf("%s: %s", what, diff)
 		}
 		for _, a := range got {
@@ -40,17 +41,27 @@ func testLedger(t *testing.T, open Open) {
 	}
 	want("nothing", events.LedgerQuery{})
 	const yesterday = 11 * time.Minute
-	first := []fleet.Event{counted(1, yesterday, 0, 1, nil), counted(2, 0, 0, 1, nil), counted(3, 0, 7, 12, map[string]uint64{"disk": 3})}
+	first := []fleet.Event{
+		counted(1, yesterday, 0, 1, nil), counted(2, 0, 0, 1, nil), counted(3, 0, 7, 12, map[string]uint64{"disk": 3}),
+	}
 	for range 3 { // duplicates count once
 		must(t, s.Put(t.Context(), first))
 	}
-	acme := fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true}
+	acme := fleet.EventLedger{
+		Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3},
+		Balanced: true,
+	}
 	want("no filter", events.LedgerQuery{}, acme)
-	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true})
+	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventLedger{
+		Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3},
+		Balanced: true,
+	})
 	want("another tenant", events.LedgerQuery{Tenant: "globex"})
 
 	// The node reports hits that have not arrived.
-	s.Report(fleet.Report{Node: "n1", Spooled: []fleet.SpoolTotal{{Boot: "b1", Tenant: "acme", Day: Now.Format(time.DateOnly), Detected: 15}}})
+	s.Report(fleet.Report{
+		Node: "n1", Spooled: []fleet.SpoolTotal{{Boot: "b1", Tenant: "acme", Day: Now.Format(time.DateOnly), Detected: 15}},
+	})
 	waiting := acme
 	waiting.Detected, waiting.Spooled = 16, 3
 	want("three spooled", events.LedgerQuery{}, waiting)

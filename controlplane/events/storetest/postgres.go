@@ -58,11 +58,13 @@ func StartPostgres(t testing.TB) *Postgres {
 	}
 	if os.Geteuid() == 0 {
 		p.credential = account(t)
-		if err := errors.Join(os.Chown(p.dir, int(p.credential.Uid), int(p.credential.Gid)), os.Chown(pwfile, int(p.credential.Uid), int(p.credential.Gid))); err != nil {
+		if err := errors.Join(os.Chown(p.dir, int(p.credential.Uid), int(p.credential.Gid)),
+			os.Chown(pwfile, int(p.credential.Uid), int(p.credential.Gid))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	init := p.command(t.Context(), "initdb", "-D", p.data(), "-U", "edgefleet", "-A", "scram-sha-256", "--pwfile", pwfile, "-E", "UTF8", "--locale=C", "-N")
+	init := p.command(t.Context(), "initdb", "-D", p.data(), "-U", "edgefleet", "-A", "scram-sha-256", "--pwfile",
+		pwfile, "-E", "UTF8", "--locale=C", "-N")
 	if out, err := init.CombinedOutput(); err != nil {
 		t.Fatalf("initdb: %v: %s", err, out)
 	}
@@ -113,7 +115,8 @@ func (p *Postgres) Start(t testing.TB) {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.cmd = p.command(context.Background(), "postgres", "-D", p.data(), "-p", strconv.Itoa(p.port), "-c", "listen_addresses=127.0.0.1",
+	p.cmd = p.command(context.Background(), "postgres", "-D", p.data(), "-p", strconv.Itoa(p.port), "-c",
+		"listen_addresses=127.0.0.1",
 		"-c", "unix_socket_directories=", "-c", "shared_buffers=32MB", "-c", "max_connections=80")
 	p.cmd.Stderr = &p.log
 	if err := p.cmd.Start(); err != nil {
@@ -163,7 +166,8 @@ func (p *Postgres) open(t testing.TB, database string) *sql.DB {
 
 func (p *Postgres) dsn(database string) string {
 	return (&url.URL{
-		Scheme: "postgres", User: url.UserPassword("edgefleet", password), Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(p.port)),
+		Scheme: "postgres", User: url.UserPassword("edgefleet", password),
+		Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(p.port)),
 		Path: database, RawQuery: "sslmode=disable",
 	}).String()
 }

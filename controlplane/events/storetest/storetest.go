@@ -48,8 +48,11 @@ func Event(node fleet.NodeID, boot string, seq uint64, tenant fleet.TenantID, ag
 		Tenant: tenant, Host: fleet.HostName(string(tenant) + ".example.com"), Region: "eu", Software: "1.0.0",
 		Ruleset: fleet.Version{Incarnation: 1, Generation: 7}, MaskedPoints: []string{"header[AUTHORIZATION]"},
 		RequestID: "r1", Type: fleet.AttackSQLi, Score: 15, Mode: "block", Status: fleet.Blocked,
-		Rules: []fleet.MatchedRule{{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"}},
-		Point: "query[q]", Parameter: "q", Payloads: []string{"1' OR '1'='1"}, Method: "GET", Path: "/search", Protocol: "HTTP/2.0",
+		Rules: []fleet.MatchedRule{
+			{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"},
+		},
+		Point: "query[q]", Parameter: "q", Payloads: []string{"1' OR '1'='1"}, Method: "GET", Path: "/search",
+		Protocol: "HTTP/2.0",
 		ClientIP: "192.0.2.7", ClientPort: 4711, Country: "DE", ResponseStatus: 403,
 	}
 }
@@ -220,10 +223,12 @@ func testFilters(t *testing.T, open Open) {
 		q    events.Query
 		want int
 	}{
-		"type":           {events.Query{Type: fleet.AttackXSS}, 12},
-		"status":         {events.Query{Status: fleet.Monitored}, 8},
-		"host":           {events.Query{Host: "shop.example.com"}, 6},
-		"all together":   {events.Query{Type: fleet.AttackXSS, Status: fleet.Monitored, Host: "shop.example.com", Tenant: "acme"}, 2},
+		"type":   {events.Query{Type: fleet.AttackXSS}, 12},
+		"status": {events.Query{Status: fleet.Monitored}, 8},
+		"host":   {events.Query{Host: "shop.example.com"}, 6},
+		"all together": {
+			events.Query{Type: fleet.AttackXSS, Status: fleet.Monitored, Host: "shop.example.com", Tenant: "acme"}, 2,
+		},
 		"unknown type":   {events.Query{Type: "' OR 1=1 --"}, 0},
 		"unknown host":   {events.Query{Host: "%"}, 0},
 		"since":          {events.Query{Since: Now.Add(-time.Hour)}, 2},
@@ -270,7 +275,8 @@ func testWatermark(t *testing.T, open Open) {
 		var evs []fleet.Event
 		for _, seq := range seqs {
 			// Consecutive events may belong to different tenants and days.
-			evs = append(evs, Event(node, boot, seq, fleet.TenantID(fmt.Sprintf("t%d", seq%3)), time.Duration(seq%5)*24*time.Hour))
+			evs = append(evs, Event(node, boot, seq, fleet.TenantID(fmt.Sprintf("t%d", seq%3)),
+				time.Duration(seq%5)*24*time.Hour))
 		}
 		must(t, s.Put(t.Context(), evs))
 	}
@@ -358,7 +364,8 @@ func testPositions(t *testing.T, open Open) {
 	for seq := range uint64(40) { // over two days, oldest first
 		want = append(want, Event("n1", "b1", seq+1, "acme", 40*time.Minute-time.Duration(seq)*time.Minute))
 	}
-	must(t, s.Put(t.Context(), append([]fleet.Event{Event("n1", "b1", 41, "other", 0), Event("n1", "b1", 43, "acme", 0)}, want...)))
+	must(t, s.Put(t.Context(),
+		append([]fleet.Event{Event("n1", "b1", 41, "other", 0), Event("n1", "b1", 43, "acme", 0)}, want...)))
 	positions, err := s.Positions(t.Context(), "acme", events.PositionOf(want[9]))
 	must(t, err)
 	var ids []fleet.EventID
@@ -399,10 +406,19 @@ func testSuspects(t *testing.T, open Open) {
 		spec fleet.TriggerSpec
 		want []fleet.Suspect
 	}{
-		"different payloads": {fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3}, []fleet.Suspect{{Address: "192.0.2.2", Count: 5}}},
-		"attack types":       {fleet.TriggerSpec{Count: fleet.CountTypes, Threshold: 2}, []fleet.Suspect{{Address: "192.0.2.2", Count: 2}}},
-		"hits of one type":   {fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 4, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}}, []fleet.Suspect{{Address: "192.0.2.1", Count: 5}}},
-		"of another host":    {fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 1, Hosts: []fleet.HostName{"other.example.com"}}, nil},
+		"different payloads": {
+			fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3}, []fleet.Suspect{{Address: "192.0.2.2", Count: 5}},
+		},
+		"attack types": {
+			fleet.TriggerSpec{Count: fleet.CountTypes, Threshold: 2}, []fleet.Suspect{{Address: "192.0.2.2", Count: 2}},
+		},
+		"hits of one type": {
+			fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 4, AttackTypes: []fleet.AttackType{fleet.AttackSQLi}},
+			[]fleet.Suspect{{Address: "192.0.2.1", Count: 5}},
+		},
+		"of another host": {
+			fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 1, Hosts: []fleet.HostName{"other.example.com"}}, nil,
+		},
 	} {
 		tt.spec.WindowSeconds = 3600
 		got, err := s.Suspects(t.Context(), "acme", tt.spec, Now)

@@ -93,7 +93,8 @@ func (m *Manager) load(ctx context.Context) (*keyring.KEK, error) {
 		return m.opts.Source.found, nil
 	}
 	if m.opts.Source.loader == nil {
-		m.reportMissingKEK(ctx, fleet.NewError(fleet.ErrSealed, "kek_file", "kek_file is not set: copy the key from another member out of band, set kek_file and restart"))
+		m.reportMissingKEK(ctx, fleet.NewError(fleet.ErrSealed, "kek_file",
+			"kek_file is not set: copy the key from another member out of band, set kek_file and restart"))
 		return nil, nil
 	}
 	kek, err := m.opts.Source.loader.load(ctx)
@@ -119,7 +120,9 @@ func (m *Manager) missingKEKError(err error) error {
 func (m *Manager) reportMissingKEK(ctx context.Context, problem error) {
 	m.opts.Telemetry.Health.Degrade("kek", problem)
 	if m.opts.Source.set(problem, false) {
-		m.opts.Telemetry.Logger.WarnContext(ctx, "no key-encryption key: this member votes and serves reads, but cannot sign or encrypt; check kek_file", "member", m.opts.Member, "err", problem)
+		m.opts.Telemetry.Logger.WarnContext(ctx,
+			"no key-encryption key: this member votes and serves reads, but cannot sign or encrypt; check kek_file",
+			"member", m.opts.Member, "err", problem)
 	}
 }
 
@@ -149,7 +152,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		if err == nil {
 			rec, _ := m.opts.State.Read().Cluster()
 			if _, err = keys.Open(rec, kek); err == nil {
-				m.opts.Telemetry.Logger.InfoContext(ctx, "key-encryption key is available, restarting member", "member", m.opts.Member, "provider", m.opts.Source.loader.provider.String())
+				m.opts.Telemetry.Logger.InfoContext(ctx, "key-encryption key is available, restarting member", "member",
+					m.opts.Member, "provider", m.opts.Source.loader.provider.String())
 				m.opts.Source.found = kek
 				return ErrAvailable
 			}
@@ -167,15 +171,18 @@ func (m *Manager) reportProviderStatus(ctx context.Context, kek *keyring.KEK, er
 		err = fmt.Errorf("cannot reload the key-encryption key from %s (%w): restore it from another member or from escrow; "+
 			"this member uses its in-memory copy, which a restart would lose", provider, err)
 	case !slices.Contains(kek.Names(), cluster.KEK()):
-		err = fleet.NewError(fleet.ErrSealed, "kek_file", "%s no longer contains the active key %s: restore it from another member or from escrow; this member "+
-			"uses its in-memory copy and would fail to restart", provider, cluster.KEK())
+		err = fleet.NewError(fleet.ErrSealed, "kek_file",
+			"%s no longer contains the active key %s: restore it from another member or from escrow; this member "+
+				"uses its in-memory copy and would fail to restart", provider, cluster.KEK())
 	}
 	m.opts.Telemetry.Health.Degrade("kek", err)
 	switch changed := m.opts.Source.set(err, true); {
 	case changed && err != nil:
-		m.opts.Telemetry.Logger.WarnContext(ctx, "key-encryption key provider is unavailable, do not restart this member", "member", m.opts.Member, "err", err)
+		m.opts.Telemetry.Logger.WarnContext(ctx,
+			"key-encryption key provider is unavailable, do not restart this member", "member", m.opts.Member, "err", err)
 	case changed:
-		m.opts.Telemetry.Logger.InfoContext(ctx, "key-encryption key provider recovered", "member", m.opts.Member, "provider", provider.String())
+		m.opts.Telemetry.Logger.InfoContext(ctx, "key-encryption key provider recovered", "member", m.opts.Member,
+			"provider", provider.String())
 	}
 }
 
@@ -185,7 +192,8 @@ func (m *Manager) TransferToKeyHolder(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		if to, ok := m.findKeyHolder(ctx); ok {
-			m.opts.Telemetry.Logger.InfoContext(ctx, "leader has no key-encryption key, transferring leadership", "member", m.opts.Member, "to", to)
+			m.opts.Telemetry.Logger.InfoContext(ctx, "leader has no key-encryption key, transferring leadership",
+				"member", m.opts.Member, "to", to)
 			if err := m.opts.Raft.TransferLeadership(ctx, to); err != nil && ctx.Err() == nil {
 				m.opts.Telemetry.Logger.WarnContext(ctx, "failed to transfer leadership", "to", to, "err", err)
 			}
@@ -266,7 +274,8 @@ func (m *Manager) checkCaughtUp(ctx context.Context) error {
 		return err
 	}
 	if applied := m.opts.Raft.Stats().Applied; s.State != "leader" || applied < s.Commit {
-		return fleet.NewError(fleet.ErrUnavailable, "leader", "%s is %s at entry %d, but this member has applied %d", id, s.State, s.Commit, applied)
+		return fleet.NewError(fleet.ErrUnavailable, "leader", "%s is %s at entry %d, but this member has applied %d",
+			id, s.State, s.Commit, applied)
 	}
 	return nil
 }
@@ -275,7 +284,8 @@ func (m *Manager) checkCaughtUp(ctx context.Context) error {
 func (m *Manager) Check(ctx context.Context) fleet.Check {
 	c := fleet.Check{Name: "key-encryption key", State: fleet.CheckOK, Detail: "decrypts the cluster's secrets"}
 	if m.keys == nil {
-		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("member %s has no key: copy it from another member out of band and set kek_file", m.opts.Member)
+		c.State, c.Detail = fleet.CheckFail,
+			fmt.Sprintf("member %s has no key: copy it from another member out of band and set kek_file", m.opts.Member)
 		if err := m.opts.Source.lastError(); err != nil {
 			c.Detail += "; " + err.Error()
 		}
@@ -285,19 +295,24 @@ func (m *Manager) Check(ctx context.Context) fleet.Check {
 	cluster, _ := v.Cluster()
 	waiting := v.NotEncryptedWith(cluster.KEK())
 	if n := waiting.Count(); n > 0 {
-		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("%d secrets are waiting to be re-encrypted with %s; retain %s until this completes", n, cluster.KEK(), strings.Join(waiting.Keys(), ", "))
+		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf(
+			"%d secrets are waiting to be re-encrypted with %s; retain %s until this completes", n, cluster.KEK(),
+			strings.Join(waiting.Keys(), ", "))
 	}
 	if err := m.opts.Source.lastError(); err != nil {
 		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("member %s: %v", m.opts.Member, err)
 	}
 	var missing []string
 	for _, other := range v.Members() {
-		if s, err := m.opts.Peers.Stats(ctx, other); err == nil && len(s.KEKs) > 0 && !slices.Contains(s.KEKs, cluster.KEK()) {
+		if s, err := m.opts.Peers.Stats(ctx, other); err == nil && len(s.KEKs) > 0 && !slices.Contains(s.KEKs,
+			cluster.KEK()) {
 			missing = append(missing, string(other.ID))
 		}
 	}
 	if len(missing) > 0 {
-		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("members lack the active key %s (%s): copy kek_file to them and restart them", cluster.KEK(), strings.Join(missing, ", "))
+		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf(
+			"members lack the active key %s (%s): copy kek_file to them and restart them", cluster.KEK(),
+			strings.Join(missing, ", "))
 	}
 	return c
 }

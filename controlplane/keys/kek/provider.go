@@ -47,7 +47,8 @@ func (f file) String() string { return "kek_file " + string(f) }
 type credential struct{ file }
 
 func (c credential) String() string {
-	return "kek_file " + string(c.file) + " (systemd credential " + filepath.Base(string(c.file)) + ", loaded at service start from the file named by LoadCredential in the unit)"
+	return "kek_file " + string(c.file) + " (systemd credential " + filepath.Base(string(c.file)) +
+		", loaded at service start from the file named by LoadCredential in the unit)"
 }
 
 // FileProvider returns the Provider for the kek_file setting, or nil if path is empty.

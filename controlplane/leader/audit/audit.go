@@ -125,7 +125,8 @@ func (l *Loop) nextSegment(v *state.View) []fleet.AuditEntry {
 	bytes := 0
 	for e := range v.AuditFrom("", v.AuditArchived()+1) {
 		entries = append(entries, e)
-		if bytes += entryOverhead + len(e.Before) + len(e.After); len(entries) == l.segmentSize() || bytes >= audit.MaxSegmentBytes {
+		if bytes += entryOverhead + len(e.Before) + len(e.After); len(entries) == l.segmentSize() ||
+			bytes >= audit.MaxSegmentBytes {
 			return entries
 		}
 	}

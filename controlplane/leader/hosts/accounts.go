@@ -28,7 +28,8 @@ func (a *Accounts) Get(_ context.Context, key string) (value []byte, modified ti
 
 // Put implements certstore.KV.
 func (a *Accounts) Put(ctx context.Context, key string, value []byte) error {
-	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()), command.EntryPut{Key: key, Value: value}); err != nil {
+	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()),
+		command.EntryPut{Key: key, Value: value}); err != nil {
 		return fmt.Errorf("put entry: %w", err)
 	}
 	return nil
@@ -60,7 +61,8 @@ func (a *Accounts) TakeLock(ctx context.Context, lock, holder string, lease time
 	if a.lockedByAnother(lock, holder, now) {
 		return false, nil // avoid a proposal while the lock is held
 	}
-	_, err := a.Proposer.Propose(ctx, leader.Header(loopName, now), command.LockAcquire{Name: lock, Holder: holder, Until: now.Add(lease)})
+	_, err := a.Proposer.Propose(ctx, leader.Header(loopName, now),
+		command.LockAcquire{Name: lock, Holder: holder, Until: now.Add(lease)})
 	if errors.Is(err, fleet.ErrConflict) && fleet.AsError(err).Field == "lock" {
 		return false, nil // another holder won the race
 	}
@@ -77,7 +79,8 @@ func (a *Accounts) lockedByAnother(lock, holder string, now time.Time) bool {
 
 // ReleaseLock implements certstore.Locks.
 func (a *Accounts) ReleaseLock(ctx context.Context, lock, holder string) error {
-	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()), command.LockRelease{Name: lock, Holder: holder}); err != nil {
+	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()),
+		command.LockRelease{Name: lock, Holder: holder}); err != nil {
 		return fmt.Errorf("release lock: %w", err)
 	}
 	return nil

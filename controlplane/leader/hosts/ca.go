@@ -88,7 +88,10 @@ func (l *Loop) checkCA(ca *CA, o fleet.OrderRecord, now time.Time) (w *deferral,
 	name := fleet.CAName(ca.Directory)
 	switch {
 	case now.Before(a.RateLimitedUntil):
-		return &deferral{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s is rate limiting requests until %s: %s", name, formatTime(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil}, false
+		return &deferral{
+			reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s is rate limiting requests until %s: %s", name,
+				formatTime(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil,
+		}, false
 	case a.IsUnavailable() && (now.Before(a.RetryAfter) || l.isProbing(ca)):
 		until := now.Add(l.s.scaled(probeWait))
 		if now.Before(a.RetryAfter) {
@@ -96,7 +99,10 @@ func (l *Loop) checkCA(ca *CA, o fleet.OrderRecord, now time.Time) (w *deferral,
 		}
 		// Spread the retries over one backoff period.
 		until = until.Add(rand.N(max(a.Backoff, time.Second)))
-		return &deferral{reason: fleet.ReasonCAUnavailable, message: fmt.Sprintf("%s has been unavailable since %s: %s", name, formatTime(a.Since), a.Problem), until: until}, true
+		return &deferral{
+			reason:  fleet.ReasonCAUnavailable,
+			message: fmt.Sprintf("%s has been unavailable since %s: %s", name, formatTime(a.Since), a.Problem), until: until,
+		}, true
 	case o.URL == "":
 		return l.checkBudget(ca, o, now), false
 	}
@@ -118,7 +124,8 @@ func (l *Loop) checkCAs(o fleet.OrderRecord, now time.Time) *deferral {
 	if len(l.o.CAs) == 0 {
 		return &deferral{
 			reason: fleet.ReasonCAUnavailable, message: "no certificate authority is configured",
-			action: "set acme.directory on every member, or upload a certificate: fleetctl cert upload " + string(o.Host), until: now.Add(l.s.scaled(maxCABackoff)),
+			action: "set acme.directory on every member, or upload a certificate: fleetctl cert upload " +
+				string(o.Host), until: now.Add(l.s.scaled(maxCABackoff)),
 		}
 	}
 	var first *deferral
@@ -134,7 +141,10 @@ func (l *Loop) checkCAs(o fleet.OrderRecord, now time.Time) *deferral {
 
 // selectRoute chooses the first CA that passes the preflight checks and is available, and a challenge type for it. The
 // caller must release the route with releaseRoute.
-func (l *Loop) selectRoute(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord, vias []fleet.ChallengeType) (route, *deferral) {
+func (l *Loop) selectRoute(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord,
+	vias []fleet.ChallengeType,
+) (route, *deferral) {
 	var deferred, forbidden *deferral
 	for _, ca := range l.eligibleCAs(o) {
 		via, w := l.selectChallenge(ctx, h, zone, edge, ca, vias)
@@ -154,7 +164,10 @@ func (l *Loop) selectRoute(ctx context.Context, h fleet.Host, zone fleet.HostNam
 				return route{ca, via, probe}, nil
 			}
 			if w, unavailable = l.checkCA(ca, o, l.o.Now()); w == nil { // the probe has just finished
-				w = &deferral{reason: fleet.ReasonCAUnavailable, message: "the certificate authority was unavailable", until: l.o.Now().Add(l.s.outageDelay(1))}
+				w = &deferral{
+					reason: fleet.ReasonCAUnavailable, message: "the certificate authority was unavailable",
+					until: l.o.Now().Add(l.s.outageDelay(1)),
+				}
 			}
 		}
 		if deferred = earliest(deferred, w); !unavailable {
@@ -169,7 +182,9 @@ func (l *Loop) selectRoute(ctx context.Context, h fleet.Host, zone fleet.HostNam
 
 // selectChallenge returns the first challenge type in vias that passes preflight for ca. If none does, it returns the
 // first failure as a deferral without a time.
-func (l *Loop) selectChallenge(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, ca *CA, vias []fleet.ChallengeType) (fleet.ChallengeType, *deferral) {
+func (l *Loop) selectChallenge(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, ca *CA, vias []fleet.ChallengeType,
+) (fleet.ChallengeType, *deferral) {
 	var first *deferral
 	for _, via := range vias {
 		v := l.preflight(ctx, h, zone, edge, via, ca)
@@ -247,7 +262,8 @@ func (l *Loop) updateCAState(ctx context.Context, ca *CA, o fleet.OrderRecord, e
 		l.o.Telemetry.Logger.InfoContext(ctx, "certificate authority recovered", "ca", ca.Directory)
 	}
 	if a.IsUnavailable() {
-		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority unavailable", "ca", ca.Directory, "since", a.Since, "backoff_until", a.RetryAfter, "err", err)
+		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority unavailable", "ca", ca.Directory, "since", a.Since,
+			"backoff_until", a.RetryAfter, "err", err)
 	}
 	if _, err := l.o.Proposer.Propose(ctx, leader.Header(loopName, now), command.CAObserve{CA: a}); err != nil {
 		return fmt.Errorf("store state of CA %s: %w", ca.Directory, err)
@@ -312,11 +328,14 @@ func (l *Loop) checkBudget(ca *CA, o fleet.OrderRecord, now time.Time) *deferral
 			limit -= Reserved(limit)
 		}
 		if n, availableAt := v.CA(ca.Directory).RecentOrders(now, limit); n >= limit {
-			return rateLimited(availableAt, "the limit of %d orders per 3 hours at %s is reached (%d are reserved for renewals)", limits.Orders, name, Reserved(limits.Orders))
+			return rateLimited(availableAt,
+				"the limit of %d orders per 3 hours at %s is reached (%d are reserved for renewals)", limits.Orders,
+				name, Reserved(limits.Orders))
 		}
 	}
 	if failed := o.RecentFailures(now); limits.Failures > 0 && len(failed) >= limits.Failures {
-		return rateLimited(failed[len(failed)-limits.Failures].Add(fleet.FailureWindow), "%d validations of %s failed within an hour, the limit at %s", len(failed), o.Host, name)
+		return rateLimited(failed[len(failed)-limits.Failures].Add(fleet.FailureWindow),
+			"%d validations of %s failed within an hour, the limit at %s", len(failed), o.Host, name)
 	}
 	if limits.Certificates > 0 && !renewal {
 		domain := hostname.Registered(o.Host)
@@ -386,12 +405,15 @@ func (l *Loop) saveFunc(ca *CA, o fleet.OrderRecord) func(context.Context, bool,
 
 // preflight checks for problems that would fail validation, because the CA counts failed validations against its rate
 // limits. If the CA's directory cannot be read, the order proceeds anyway, so that the user sees the CA's error.
-func (l *Loop) preflight(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca *CA) fleet.DNSVerdict {
+func (l *Loop) preflight(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca *CA,
+) fleet.DNSVerdict {
 	var identity fleet.CAIdentity
 	if ca.Identity != nil {
 		var err error
 		if identity, err = ca.Identity(ctx); err != nil {
-			l.o.Telemetry.Logger.DebugContext(ctx, "failed to get CAA identity of certificate authority", "host", string(h.Name), "err", err)
+			l.o.Telemetry.Logger.DebugContext(ctx, "failed to get CAA identity of certificate authority", "host",
+				string(h.Name), "err", err)
 		}
 	}
 	v := fleet.DNSVerdict{}

@@ -89,7 +89,8 @@ func (o *fakeCA) Issue(ctx context.Context, r issuance.Request) ([]byte, error) 
 		return nil, err
 	}
 	c := &x509.Certificate{
-		SerialNumber: big.NewInt(int64(len(o.requestTimes))), Subject: pkix.Name{CommonName: "office"}, DNSNames: csr.DNSNames,
+		SerialNumber: big.NewInt(int64(len(o.requestTimes))), Subject: pkix.Name{CommonName: "office"},
+		DNSNames:  csr.DNSNames,
 		NotBefore: time.Now(), NotAfter: time.Now().Add(90 * 24 * time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, csr.PublicKey, o.key)
@@ -117,7 +118,9 @@ type caaResolver struct {
 	forbids map[string]bool
 }
 
-func (p caaResolver) Preflight(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr, _ fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error) {
+func (p caaResolver) Preflight(
+	_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr, _ fleet.ChallengeType, ca fleet.CAIdentity,
+) (fleet.DNSVerdict, error) {
 	if p.forbids[ca.Name()+" "+string(h.Name)] {
 		return fleet.DNSVerdict{Reason: fleet.ReasonCAAForbidden, Message: "it allows another"}, nil
 	}
@@ -161,7 +164,9 @@ func (w *caFixture) advance(d time.Duration) {
 func (w *caFixture) renew(h fleet.HostName) {
 	w.t.Helper()
 	c, _ := w.state.Read().Certificate(h)
-	w.must(w.t, command.RenewalPlan{Host: h, Generation: c.Generation, Renewal: fleet.Renewal{At: time.Now(), Source: fleet.RenewalRequested}})
+	w.must(w.t, command.RenewalPlan{
+		Host: h, Generation: c.Generation, Renewal: fleet.Renewal{At: time.Now(), Source: fleet.RenewalRequested},
+	})
 }
 
 // markVerified marks all certificates as verified, because the fixture has no nodes.
@@ -187,9 +192,11 @@ func withCAFixture(t *testing.T, limits hosts.Limits, forbids map[string]bool, t
 		now := func() time.Time { return time.Now().UTC() }
 		fetch := func(fleet.Digest) ([]byte, error) { return nil, fleet.ErrNotFound }
 		w.options = hosts.Options{
-			State: w.state, Proposer: w.machine, Fetch: fetch, Resolver: caaResolver{true, forbids}, Sealer: w.kek, Now: now, Telemetry: observability.Discard(),
+			State: w.state, Proposer: w.machine, Fetch: fetch, Resolver: caaResolver{true, forbids}, Sealer: w.kek,
+			Now: now, Telemetry: observability.Discard(),
 			CAs: []hosts.CA{
-				{Directory: firstCA, Issuer: w.first, Identity: caIdentity("first"), Limits: limits}, {Directory: secondCA, Issuer: w.second, Identity: caIdentity("second")},
+				{Directory: firstCA, Issuer: w.first, Identity: caIdentity("first"), Limits: limits},
+				{Directory: secondCA, Issuer: w.second, Identity: caIdentity("second")},
 			},
 			Challenges: &hosts.Challenges{State: w.state, Proposer: w.machine, Fetch: fetch, Now: now},
 			Handshake:  func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil },
@@ -204,7 +211,9 @@ func withCAFixture(t *testing.T, limits hosts.Limits, forbids map[string]bool, t
 
 var (
 	errCAUnavailable = &issuance.Problem{Type: "serverInternal", Detail: "no service", Status: 503}
-	errLimited       = &issuance.Problem{Type: "rateLimited", Detail: "too many requests", Status: 429, RetryAfter: 90 * time.Minute}
+	errLimited       = &issuance.Problem{
+		Type: "rateLimited", Detail: "too many requests", Status: 429, RetryAfter: 90 * time.Minute,
+	}
 )
 
 // root returns a pool that trusts the CA's certificates.
@@ -242,7 +251,8 @@ func TestRenewal_KeepsTrustedCertificate(t *testing.T) {
 		w.advance(30 * time.Second)
 		c, _ := w.state.Read().Certificate(h)
 		got, _ := w.state.Read().Host(h)
-		if o := got.Observed.Certificate; c.Generation != 1 || o.Reason != fleet.ReasonRenewalBlocked || !strings.HasPrefix(o.Message, fleet.ReasonCAUntrusted) {
+		if o := got.Observed.Certificate; c.Generation != 1 || o.Reason != fleet.ReasonRenewalBlocked ||
+			!strings.HasPrefix(o.Message, fleet.ReasonCAUntrusted) {
 			t.Fatalf("generation %d, %+v", c.Generation, o)
 		}
 		w.first.setKey(trusted)
@@ -260,7 +270,8 @@ func TestCA_Fallback(t *testing.T) {
 		w.advance(time.Hour)
 		requestTimes, _ := w.first.requests()
 		if w.issuerOf("a.example.com") != secondCA || len(requestTimes) < 3 {
-			t.Fatalf("certificate issued by %q after %d requests to the primary CA", w.issuerOf("a.example.com"), len(requestTimes))
+			t.Fatalf("certificate issued by %q after %d requests to the primary CA", w.issuerOf("a.example.com"),
+				len(requestTimes))
 		}
 		if at, _ := w.second.requests(); len(at) != 1 || at[0].Before(requestTimes[2]) {
 			t.Errorf("fallback CA called at %v, primary at %v", at, requestTimes)
@@ -305,7 +316,8 @@ func TestCA_ForbiddenByCAA(t *testing.T) {
 			t.Errorf("primary CA got orders for %v; certificate issued by %q", orderedHosts, w.issuerOf("a.example.com"))
 		}
 		h, _ := w.state.Read().Host("b.example.com")
-		if _, orderedHosts := w.second.requests(); slices.Contains(orderedHosts, "b.example.com") || h.Observed.Certificate.Reason != fleet.ReasonCAAForbidden {
+		if _, orderedHosts := w.second.requests(); slices.Contains(orderedHosts, "b.example.com") ||
+			h.Observed.Certificate.Reason != fleet.ReasonCAAForbidden {
 			t.Errorf("fallback CA got orders for %v; condition %+v", orderedHosts, h.Observed.Certificate)
 		}
 	})
@@ -342,7 +354,10 @@ func TestCA_AccountRateLimit(t *testing.T) {
 
 func TestCA_DomainRateLimit(t *testing.T) {
 	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
-		w.first.fail(&issuance.Problem{Type: "rateLimited", Detail: `too many certificates (50) already issued for "example.com"`, Status: 429, RetryAfter: 24 * time.Hour})
+		w.first.fail(&issuance.Problem{
+			Type: "rateLimited", Detail: `too many certificates (50) already issued for "example.com"`, Status: 429,
+			RetryAfter: 24 * time.Hour,
+		})
 		w.host(t, "acme", "a.example.com", "l1")
 		w.advance(time.Minute)
 		w.first.fail(nil)
@@ -363,7 +378,8 @@ func TestCA_Budgets(t *testing.T) {
 	t.Run("account orders with renewal reserve", func(t *testing.T) {
 		withCAFixture(t, hosts.Limits{Orders: 10}, nil, func(t *testing.T, w *caFixture) {
 			for i := range 12 {
-				w.host(t, []fleet.TenantID{"acme", "beta"}[i%2], fleet.HostName(fmt.Sprintf("h%d.site%d.example", i, i)), fmt.Sprintf("l%d", i))
+				w.host(t, []fleet.TenantID{"acme", "beta"}[i%2],
+					fleet.HostName(fmt.Sprintf("h%d.site%d.example", i, i)), fmt.Sprintf("l%d", i))
 			}
 			w.advance(time.Minute)
 			if at, _ := w.first.requests(); len(at) != 9 {
@@ -377,7 +393,8 @@ func TestCA_Budgets(t *testing.T) {
 			}
 			waiting := 0
 			for h := range w.state.Read().Hosts() {
-				if c := h.Observed.Certificate; c.Reason == fleet.ReasonCARateLimited && c.NextCheck.After(time.Now().Add(2*time.Hour)) && c.Message != "" {
+				if c := h.Observed.Certificate; c.Reason == fleet.ReasonCARateLimited &&
+					c.NextCheck.After(time.Now().Add(2*time.Hour)) && c.Message != "" {
 					waiting++
 				}
 			}
@@ -415,7 +432,8 @@ func TestCA_Budgets(t *testing.T) {
 				w.advance(time.Minute)
 				w.markVerified()
 			}
-			if _, orderedHosts := w.first.requests(); !slices.Equal(orderedHosts, []fleet.HostName{"a.shop.example.co.uk", "b.example.co.uk", "other.co.uk"}) {
+			if _, orderedHosts := w.first.requests(); !slices.Equal(orderedHosts,
+				[]fleet.HostName{"a.shop.example.co.uk", "b.example.co.uk", "other.co.uk"}) {
 				t.Errorf("got orders for %v", orderedHosts)
 			}
 			w.advance(7 * 24 * time.Hour)
@@ -457,7 +475,8 @@ func TestCA_LongOutage(t *testing.T) {
 		if c, ok := w.state.Read().Certificate("old.example.com"); !ok || c.Generation != 1 {
 			t.Errorf("existing certificate = %+v, want generation 1", c)
 		}
-		if h, _ := w.state.Read().Host("h1.example.com"); h.Observed.Certificate.Reason != fleet.ReasonCAUnavailable || h.Observed.Certificate.Message == "" {
+		if h, _ := w.state.Read().Host("h1.example.com"); h.Observed.Certificate.Reason != fleet.ReasonCAUnavailable ||
+			h.Observed.Certificate.Message == "" {
 			t.Errorf("%+v", h.Observed.Certificate)
 		}
 		recoveredAt := time.Now()
@@ -485,7 +504,9 @@ type vanishingResolver struct {
 	gone *atomic.Bool
 }
 
-func (l vanishingResolver) CheckHost(ctx context.Context, h fleet.Host, z fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
+func (l vanishingResolver) CheckHost(
+	ctx context.Context, h fleet.Host, z fleet.HostName, edge []netip.Addr,
+) (fleet.DNSFinding, error) {
 	return staticResolver(!l.gone.Load()).CheckHost(ctx, h, z, edge)
 }
 
@@ -500,10 +521,13 @@ func TestOrder_BacksOffWithoutRecords(t *testing.T) {
 		w.host(t, "acme", h, "l1")
 		w.advance(time.Second)
 		gone.Store(true)
-		for _, tc := range []struct{ after, pause time.Duration }{{5 * time.Minute, 15 * time.Second}, {12 * time.Hour, 5 * time.Minute}, {3 * 24 * time.Hour, time.Hour}} {
+		for _, tc := range []struct{ after, pause time.Duration }{
+			{5 * time.Minute, 15 * time.Second}, {12 * time.Hour, 5 * time.Minute}, {3 * 24 * time.Hour, time.Hour},
+		} {
 			w.advance(tc.after)
 			orders := w.state.Read().OrdersOf(h)
-			if len(orders) != 1 || orders[0].NextAttempt.Sub(orders[0].UpdatedAt) != tc.pause || !strings.HasPrefix(orders[0].Problem, fleet.ReasonDNSMissing) {
+			if len(orders) != 1 || orders[0].NextAttempt.Sub(orders[0].UpdatedAt) != tc.pause ||
+				!strings.HasPrefix(orders[0].Problem, fleet.ReasonDNSMissing) {
 				t.Errorf("after %s: %+v", tc.after, orders)
 			}
 		}

@@ -110,11 +110,14 @@ func (c *Challenges) barrier(ctx context.Context, ch fleet.Challenge) error {
 	if err != nil || d.Complete() {
 		return err
 	}
-	if remaining := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 || len(d.late) > fleet.MaxChallengeExclusions || len(remaining) == len(d.nodes) {
-		return fleet.NewError(fleet.ErrTimeout, "challenge", "the challenge response for %s has not reached all nodes: %s", ch.Host, &d.Deployment)
+	if remaining := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 ||
+		len(d.late) > fleet.MaxChallengeExclusions || len(remaining) == len(d.nodes) {
+		return fleet.NewError(fleet.ErrTimeout, "challenge",
+			"the challenge response for %s has not reached all nodes: %s", ch.Host, &d.Deployment)
 	}
 	if c.Logger != nil {
-		c.Logger.WarnContext(ctx, "excluding late nodes from DNS for a challenge", "host", string(ch.Host), "nodes", d.Laggards, "in_dns", d.Edges)
+		c.Logger.WarnContext(ctx, "excluding late nodes from DNS for a challenge", "host", string(ch.Host), "nodes",
+			d.Laggards, "in_dns", d.Edges)
 	}
 	ch.Exclusion = &fleet.ChallengeExclusion{Nodes: d.late, Until: c.Now().Add(exclusionTimeout)}
 	if _, err := c.Proposer.Propose(ctx, leader.Header(loopName, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
@@ -127,7 +130,8 @@ func (c *Challenges) barrier(ctx context.Context, ch fleet.Challenge) error {
 	if d, err = c.awaitAcks(ctx, ch, limit); err != nil || d.Complete() {
 		return err
 	}
-	return fleet.NewError(fleet.ErrTimeout, "challenge", "the challenge response for %s has not reached all nodes: %s", ch.Host, &d.Deployment)
+	return fleet.NewError(fleet.ErrTimeout, "challenge", "the challenge response for %s has not reached all nodes: %s",
+		ch.Host, &d.Deployment)
 }
 
 // awaitAcks waits up to limit for every node in DNS to acknowledge the response, and returns the progress.

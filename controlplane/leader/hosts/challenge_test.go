@@ -53,7 +53,8 @@ func TestChallenge_ExcludesLateNode(t *testing.T) {
 	}
 	select {
 	case c := <-exclusions:
-		if d := cmp.Diff([]fleet.NodeID{"n2"}, c.Exclusion.Nodes); d != "" || !c.Exclusion.Until.After(w.now()) || c.Exclusion.Until.After(w.now().Add(fleet.MaxChallengeExclusionTime)) {
+		if d := cmp.Diff([]fleet.NodeID{"n2"}, c.Exclusion.Nodes); d != "" || !c.Exclusion.Until.After(w.now()) ||
+			c.Exclusion.Until.After(w.now().Add(fleet.MaxChallengeExclusionTime)) {
 			t.Errorf("%s until %s", d, c.Exclusion.Until)
 		}
 	case <-time.After(30 * time.Second):
@@ -182,7 +183,9 @@ func TestChallenge_WaitsForSecondaries(t *testing.T) {
 		name := req.Question[0].Name
 		if transferred.Load() {
 			for _, c := range w.state.Read().Challenges() {
-				m.Answer = append(m.Answer, &mdns.TXT{Hdr: mdns.RR_Header{Name: name, Rrtype: mdns.TypeTXT, Class: mdns.ClassINET}, Txt: []string{c.Response}})
+				m.Answer = append(m.Answer, &mdns.TXT{
+					Hdr: mdns.RR_Header{Name: name, Rrtype: mdns.TypeTXT, Class: mdns.ClassINET}, Txt: []string{c.Response},
+				})
 			}
 		}
 		_ = rw.WriteMsg(m) // a write error shows as a missing answer

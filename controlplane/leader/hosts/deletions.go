@@ -71,7 +71,8 @@ func (l *DeletionLoop) step(ctx context.Context) (time.Duration, error) {
 			continue
 		}
 		if len(serving) > 0 || err != nil {
-			l.Logger.WarnContext(ctx, "deleting host after timeout although nodes may still serve it", "host", string(h.Name), "tenant", string(h.Tenant), "nodes", serving, "err", err)
+			l.Logger.WarnContext(ctx, "deleting host after timeout although nodes may still serve it", "host",
+				string(h.Name), "tenant", string(h.Tenant), "nodes", serving, "err", err)
 		}
 		if err := l.deleteHost(ctx, h); err != nil {
 			return 0, err
@@ -81,7 +82,8 @@ func (l *DeletionLoop) step(ctx context.Context) (time.Duration, error) {
 }
 
 func (l *DeletionLoop) deleteHost(ctx context.Context, h fleet.Host) error {
-	_, err := l.Proposer.Propose(ctx, leader.Header("deletions", l.Now()), command.HostDelete{Name: h.Name, Tenant: h.Tenant, IfRevision: h.Revision})
+	_, err := l.Proposer.Propose(ctx, leader.Header("deletions", l.Now()),
+		command.HostDelete{Name: h.Name, Tenant: h.Tenant, IfRevision: h.Revision})
 	switch {
 	case err == nil, errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrConflict):
 		return nil // the next step handles a concurrent change

@@ -52,7 +52,10 @@ func (c *deletionCluster) must(bs ...command.Body) {
 var createOnly = command.Put{Create: true}
 
 func claimShop(tenant fleet.TenantID, label string) command.HostPut {
-	return command.HostPut{Put: createOnly, Name: shopHost, Tenant: tenant, Label: label, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
+	return command.HostPut{
+		Put: createOnly, Name: shopHost, Tenant: tenant, Label: label,
+		Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+	}
 }
 
 // newDeletionCluster returns a cluster with two tenants, two nodes and a host with a certificate.
@@ -73,14 +76,26 @@ func newDeletionCluster(t *testing.T) *deletionCluster {
 	s := state.New()
 	c := &deletionCluster{t: t, kek: kek, state: s, Log: fsmtest.NewLog(s), lib: blobs.New(s, k)}
 	hash := make([]byte, fleet.HashBytes)
-	c.must(command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2", Format: command.Format}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}})
+	c.must(command.ClusterInit{
+		Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2", Format: command.Format},
+		Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash},
+	})
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
 		_, public, err := keyring.NewHPKEKey()
 		if err != nil {
 			t.Fatal(err)
 		}
-		token := fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: hash}
-		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})}}, Identity: fleet.NodeIdentity{HPKE: public}})
+		token := fleet.JoinTokenRecord{
+			JoinToken: fleet.JoinToken{
+				ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu",
+				ExpiresAt: time.Now().Add(time.Minute),
+			}, Hash: hash,
+		}
+		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{
+			Token: token.ID, ID: id,
+			Spec:     fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})}},
+			Identity: fleet.NodeIdentity{HPKE: public},
+		})
 	}
 	for _, id := range []fleet.TenantID{"acme", "beta"} {
 		c.must(command.TenantPut{Put: createOnly, ID: id, Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
@@ -91,20 +106,36 @@ func newDeletionCluster(t *testing.T) *deletionCluster {
 	}
 	c.must(
 		claimShop("acme", "la"),
-		command.HostObserve{Name: shopHost, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}},
-		command.OrderPut{Put: createOnly, Order: fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: shopHost, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki"}},
-		command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: shopHost, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
+		command.HostObserve{
+			Name: shopHost, Tenant: "acme",
+			Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}},
+		},
+		command.OrderPut{
+			Put: createOnly, Order: fleet.OrderRecord{
+				Order: fleet.Order{ID: "o1", Host: shopHost, Tenant: "acme", Generation: 1, State: fleet.OrderQueued},
+				Key:   encrypted, SPKI: "spki",
+			},
+		},
+		command.CertificateCommit{
+			Order: "o1", Certificate: fleet.CertificateRecord{
+				Certificate: fleet.Certificate{Host: shopHost, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"},
+			},
+		},
 	)
 	return c
 }
 
 // deletionLoop and manifestLoop return the Run functions of the leader loops.
 func (c *deletionCluster) deletionLoop() func(context.Context) error {
-	return (&hosts.DeletionLoop{State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now}).Run
+	return (&hosts.DeletionLoop{
+		State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+	}).Run
 }
 
 func (c *deletionCluster) manifestLoop() func(context.Context) error {
-	return (&manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}).Run
+	return (&manifests.Loop{
+		State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now,
+	}).Run
 }
 
 // lead runs the leader loops until the test ends.
@@ -142,7 +173,9 @@ func (c *deletionCluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 		if !ok {
 			c.t.Fatalf("no manifest of kind %s", kind)
 		}
-		o.Manifests = append(slices.DeleteFunc(slices.Clone(o.Manifests), func(r fleet.ManifestReport) bool { return r.Kind == kind }), fleet.ManifestReport{Kind: kind, Version: h.Version, Root: h.Root})
+		o.Manifests = append(slices.DeleteFunc(slices.Clone(o.Manifests),
+			func(r fleet.ManifestReport) bool { return r.Kind == kind }),
+			fleet.ManifestReport{Kind: kind, Version: h.Version, Root: h.Root})
 	}
 	c.must(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: o}}})
 	c.settle()
@@ -183,7 +216,8 @@ func TestDeletion_WaitsForAllNodes(t *testing.T) {
 			if !c.isDeleting() {
 				t.Fatal("host was deleted while a node still serves it")
 			}
-			if err := c.try(claimShop("beta", "lb")); !errors.Is(err, fleet.ErrConflict) || strings.Contains(fmt.Sprint(err), "acme") {
+			if err := c.try(claimShop("beta", "lb")); !errors.Is(err, fleet.ErrConflict) ||
+				strings.Contains(fmt.Sprint(err), "acme") {
 				t.Errorf("claim by another tenant: got %v, want ErrConflict without the owner's name", err)
 			}
 		}

@@ -71,7 +71,8 @@ func (i *inspector) certsDeployment(v *state.View, h fleet.Host, now time.Time, 
 	}
 	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
 	for _, n := range servingNodes(v, t, h, now) {
-		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !r.Applied(m.Version) || n.Observed.RejectionReason(t.ID, fleet.ManifestCerts) != "" {
+		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !r.Applied(m.Version) ||
+			n.Observed.RejectionReason(t.ID, fleet.ManifestCerts) != "" {
 			d.Laggards, d.late = append(d.Laggards, string(n.ID)), append(d.late, n.ID)
 		}
 		d.Edges++
@@ -199,7 +200,12 @@ func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	// No data is sent, so the cheapest key exchange is sufficient.
-	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.ProbeName()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
+	d := tls.Dialer{
+		Config: &tls.Config{
+			ServerName: string(host.ProbeName()), RootCAs: roots, MinVersion: tls.VersionTLS12,
+			CurvePreferences: []tls.CurveID{tls.CurveP256},
+		},
+	}
 	conn, err := d.DialContext(ctx, "tcp", edge.String())
 	if err != nil {
 		return err

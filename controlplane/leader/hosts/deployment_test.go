@@ -32,7 +32,9 @@ import (
 
 func TestTryEdges_SkipsUnroutable(t *testing.T) {
 	refused := errors.New("refused")
-	four, six := []string{"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5"}, []string{"2001:db8::1", "2001:db8::2"}
+	four, six := []string{
+		"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5",
+	}, []string{"2001:db8::1", "2001:db8::2"}
 	for _, tc := range []struct {
 		name  string
 		edges []string
@@ -55,7 +57,8 @@ func TestTryEdges_SkipsUnroutable(t *testing.T) {
 				tried++
 				switch {
 				case a.Is6():
-					return fmt.Errorf("dial: %w", &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ENETUNREACH)})
+					return fmt.Errorf("dial: %w",
+						&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ENETUNREACH)})
 				case a.String() == tc.fail:
 					return refused
 				}
@@ -76,7 +79,8 @@ func (w *fixture) upload(h fleet.HostName, lifetime time.Duration) *x509.CertPoo
 		w.t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: string(h)}, DNSNames: []string{string(h)}, NotBefore: w.now().Add(-time.Hour), NotAfter: w.now().Add(lifetime),
+		SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: string(h)}, DNSNames: []string{string(h)},
+		NotBefore: w.now().Add(-time.Hour), NotAfter: w.now().Add(lifetime),
 		IsCA: true, BasicConstraintsValid: true, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
@@ -97,7 +101,8 @@ func (w *fixture) upload(h fleet.HostName, lifetime time.Duration) *x509.CertPoo
 		w.t.Fatal(err)
 	}
 	w.must(w.t, command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: encrypted, Certificate: fleet.Certificate{
-		Host: h, Tenant: "acme", Generation: 1, Chain: string(chain), SPKI: leaf.SPKI, Serial: leaf.Serial, Issuer: leaf.Issuer,
+		Host: h, Tenant: "acme", Generation: 1, Chain: string(chain), SPKI: leaf.SPKI, Serial: leaf.Serial,
+		Issuer:    leaf.Issuer,
 		NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter, Source: fleet.SourceUploaded,
 	}}})
 	pool := x509.NewCertPool()
@@ -120,7 +125,9 @@ func TestLoop_UploadedCertificateWithoutCA(t *testing.T) {
 	got := w.wait(t, bare, "CA unavailable", func(_ *state.View, h fleet.Host) bool {
 		return h.Observed.Certificate.Reason == fleet.ReasonCAUnavailable
 	})
-	if c := got.Observed.Certificate; !strings.Contains(c.Message, "no certificate authority is configured") || !strings.Contains(c.Action, "acme.directory") || !strings.Contains(c.Action, "fleetctl cert upload bare.example.com") {
+	if c := got.Observed.Certificate; !strings.Contains(c.Message, "no certificate authority is configured") ||
+		!strings.Contains(c.Action, "acme.directory") ||
+		!strings.Contains(c.Action, "fleetctl cert upload bare.example.com") {
 		t.Errorf("certificate %+v", c)
 	}
 	needed := func() bool {
@@ -138,7 +145,9 @@ func TestLoop_UploadedCertificateWithoutCA(t *testing.T) {
 	got = w.wait(t, name, "upload needed", func(_ *state.View, h fleet.Host) bool {
 		return h.Observed.Certificate.Reason == fleet.ReasonUploadNeeded
 	})
-	if c := got.Observed.Certificate; !strings.Contains(c.Message, "in less than 30 days, and is not renewed automatically") || got.Observed.Status != fleet.StatusAttention || !needed() {
+	if c := got.Observed.Certificate; !strings.Contains(c.Message,
+		"in less than 30 days, and is not renewed automatically") || got.Observed.Status != fleet.StatusAttention ||
+		!needed() {
 		t.Errorf("got %+v, gauge set: %v", got.Observed, needed())
 	}
 	if u := tel.Undeclared(); len(u) > 0 {

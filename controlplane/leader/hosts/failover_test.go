@@ -195,8 +195,16 @@ func newRaftFixture(t *testing.T) *raftFixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.do(command.ClusterInit{Cluster: cluster, Member: fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "root", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)}})
-	w.do(command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Name: "acme", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
+	w.do(command.ClusterInit{
+		Cluster: cluster,
+		Member:  fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{
+			Token: fleet.Token{ID: "root", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes),
+		},
+	})
+	w.do(command.TenantPut{
+		Put: command.Put{Create: true}, ID: "acme",
+		Spec: fleet.TenantSpec{Name: "acme", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+	})
 	w.ca = pebbletest.Start(t, pebble.Options{Resolver: w.dns(), HTTPPort: 1})
 	return w
 }
@@ -225,9 +233,10 @@ func memberOptions(t *testing.T, ca *mtls.CA, id fleet.MemberID) consensus.Optio
 		t.Fatal(err)
 	}
 	return consensus.Options{
-		Dir: filepath.Join(dir, "raft"), Member: id, Bind: "127.0.0.1:0", ElectionTimeout: 500 * time.Millisecond, HeartbeatTimeout: 500 * time.Millisecond,
-		ServerTLS: mtls.ServerTLS(src, ca.Pool(), mtls.MembersOnly("c1")),
-		ClientTLS: mtls.ClientTLS(src, ca.Pool(), mtls.MemberServerName("c1"), mtls.MembersOnly("c1")),
+		Dir: filepath.Join(dir, "raft"), Member: id, Bind: "127.0.0.1:0", ElectionTimeout: 500 * time.Millisecond,
+		HeartbeatTimeout: 500 * time.Millisecond,
+		ServerTLS:        mtls.ServerTLS(src, ca.Pool(), mtls.MembersOnly("c1")),
+		ClientTLS:        mtls.ClientTLS(src, ca.Pool(), mtls.MemberServerName("c1"), mtls.MembersOnly("c1")),
 	}
 }
 
@@ -251,7 +260,8 @@ var eventually = testenv.Poller{Timeout: killTimeout, Interval: 5 * time.Millise
 
 func (w *raftFixture) do(b command.Body) {
 	w.t.Helper()
-	if _, err := w.leader().propose(w.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
+	if _, err := w.leader().propose(w.t.Context(),
+		command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
 		w.t.Fatalf("%s: %v", b.Type(), err)
 	}
 }
@@ -271,7 +281,10 @@ func (w *raftFixture) dns() string {
 		for _, member := range w.members {
 			for _, c := range member.state().Read().Challenges() {
 				if string(c.Host) == host && q.Qtype == mdns.TypeTXT {
-					m.Answer = append(m.Answer, &mdns.TXT{Hdr: mdns.RR_Header{Name: q.Name, Rrtype: mdns.TypeTXT, Class: mdns.ClassINET}, Txt: []string{c.Response}})
+					m.Answer = append(m.Answer, &mdns.TXT{
+						Hdr: mdns.RR_Header{Name: q.Name, Rrtype: mdns.TypeTXT, Class: mdns.ClassINET},
+						Txt: []string{c.Response},
+					})
 				}
 			}
 		}
@@ -292,14 +305,16 @@ func (w *raftFixture) lead(m *raftMember, k *killer) (end func()) {
 	tel := observability.Discard()
 	ch := &hosts.Challenges{State: m.state(), Proposer: k, Fetch: fetch, Now: now, Settle: time.Millisecond}
 	issuer, err := issuance.New(issuance.Options{
-		Directory: w.ca.Directory, Roots: w.ca.Roots, Challenges: ch, Telemetry: tel, Storage: certstore.New(&hosts.Accounts{State: m.state(), Proposer: k, Now: now}, w.kek),
-		Wrap: func(next http.RoundTripper) http.RoundTripper { return killerTransport{k, next} },
+		Directory: w.ca.Directory, Roots: w.ca.Roots, Challenges: ch, Telemetry: tel,
+		Storage: certstore.New(&hosts.Accounts{State: m.state(), Proposer: k, Now: now}, w.kek),
+		Wrap:    func(next http.RoundTripper) http.RoundTripper { return killerTransport{k, next} },
 	})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	l, err := hosts.New(hosts.Options{
-		State: m.state(), Proposer: k, Fetch: fetch, Resolver: staticResolver(true), CAs: singleCA(issuer), Challenges: ch, Sealer: w.kek, Telemetry: tel, Scale: 0.01, Now: now,
+		State: m.state(), Proposer: k, Fetch: fetch, Resolver: staticResolver(true), CAs: singleCA(issuer),
+		Challenges: ch, Sealer: w.kek, Telemetry: tel, Scale: 0.01, Now: now,
 		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error {
 			return errors.New("no nodes in this test")
 		},
@@ -363,7 +378,8 @@ func TestOrder_SurvivesLeaderCrash(t *testing.T) {
 func (w *raftFixture) issue(t *testing.T, name fleet.HostName, k *killer) {
 	t.Helper()
 	before := w.ca.Orders()
-	w.do(command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: "acme", Label: "l" + strings.Split(string(name), ".")[0], Spec: fleet.HostSpec{
+	w.do(command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: "acme", Label: "l" +
+		strings.Split(string(name), ".")[0], Spec: fleet.HostSpec{
 		Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.10"}},
 	}})
 	leading := w.leader()
@@ -411,7 +427,8 @@ func (w *raftFixture) issue(t *testing.T, name fleet.HostName, k *killer) {
 		t.Fatal(err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(private.(crypto.Signer).Public())
-	if err != nil || !bytes.Equal(public, leaf.RawSubjectPublicKeyInfo) || !slices.Equal(leaf.DNSNames, []string{string(name)}) {
+	if err != nil || !bytes.Equal(public, leaf.RawSubjectPublicKeyInfo) ||
+		!slices.Equal(leaf.DNSNames, []string{string(name)}) {
 		t.Errorf("certificate does not match its key or name: %v, %v", leaf.DNSNames, err)
 	}
 	if c.Generation != 1 || c.Renewal.Source != fleet.RenewalCA {

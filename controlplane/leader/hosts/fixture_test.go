@@ -74,14 +74,20 @@ func newFixtureWith(t *testing.T, ca pebble.Options) *fixture {
 	w := &fixture{machine: newMachine(t, nodes...), t: t, records: map[string]string{}, unresponsive: map[fleet.NodeID]bool{}}
 	w.tenant(t, "acme")
 	w.lib = blobs.New(w.state, w.keys)
-	h := &manifests.Loop{State: w.state, Library: w.lib, Proposer: w.machine, Publish: func(string, []byte) error { return nil }, Now: w.now}
+	h := &manifests.Loop{
+		State: w.state, Library: w.lib, Proposer: w.machine, Publish: func(string, []byte) error { return nil }, Now: w.now,
+	}
 	w.background(h.Run)
 	w.background(w.acknowledge)
 	w.httpPort = listenAll(t, func(l net.Listener) { _ = http.Serve(l, http.HandlerFunc(w.serveHTTP01)) })
 	w.tlsPort = listenAll(t, func(l net.Listener) {
-		_ = http.Serve(tls.NewListener(l, &tls.Config{GetCertificate: w.certificate, GetConfigForClient: w.tlsALPN01Config}), http.NotFoundHandler())
+		_ = http.Serve(tls.NewListener(l, &tls.Config{
+			GetCertificate: w.certificate, GetConfigForClient: w.tlsALPN01Config,
+		}), http.NotFoundHandler())
 	})
-	zoneServer, err := dns.Listen(dns.Options{Listen: "127.0.0.1:0", Source: zoneSource{w.state}, Telemetry: observability.Discard()})
+	zoneServer, err := dns.Listen(dns.Options{
+		Listen: "127.0.0.1:0", Source: zoneSource{w.state}, Telemetry: observability.Discard(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +173,8 @@ func (w *fixture) serveHTTP01(rw http.ResponseWriter, r *http.Request) {
 	}
 	w.mu.Unlock()
 	for _, c := range w.state.Read().Challenges() {
-		if c.Type == fleet.ChallengeHTTP01 && strings.HasSuffix(r.URL.Path, "/"+c.Token) && strings.Split(r.Host, ":")[0] == string(c.Host) {
+		if c.Type == fleet.ChallengeHTTP01 && strings.HasSuffix(r.URL.Path, "/"+c.Token) && strings.Split(r.Host,
+			":")[0] == string(c.Host) {
 			_, _ = io.WriteString(rw, c.Response) // a write error shows as a failed validation
 			return
 		}
@@ -221,7 +228,9 @@ func (w *fixture) startResolver(authoritative string) string {
 			if target == "" {
 				break
 			}
-			m.Answer = append(m.Answer, &mdns.CNAME{Hdr: mdns.RR_Header{Name: name, Rrtype: mdns.TypeCNAME, Class: mdns.ClassINET}, Target: target})
+			m.Answer = append(m.Answer, &mdns.CNAME{
+				Hdr: mdns.RR_Header{Name: name, Rrtype: mdns.TypeCNAME, Class: mdns.ClassINET}, Target: target,
+			})
 			if name = target; q.Qtype == mdns.TypeCNAME {
 				break
 			}
@@ -258,7 +267,10 @@ func (w *fixture) startResolver(authoritative string) string {
 func (w *fixture) loop(wrap func(*hosts.Options)) *hosts.Loop {
 	w.t.Helper()
 	tel := observability.Discard()
-	ch := &hosts.Challenges{State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Now: w.now, Settle: time.Millisecond, AckTimeout: 2 * time.Second}
+	ch := &hosts.Challenges{
+		State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Now: w.now, Settle: time.Millisecond,
+		AckTimeout: 2 * time.Second,
+	}
 	issuer, err := issuance.New(issuance.Options{
 		Directory: w.ca.Directory, Roots: w.ca.Roots, Email: "ops@example.com", Challenges: ch, Telemetry: tel,
 		Storage: certstore.New(&hosts.Accounts{State: w.state, Proposer: w.machine, Now: w.now}, w.kek),
@@ -267,8 +279,11 @@ func (w *fixture) loop(wrap func(*hosts.Options)) *hosts.Loop {
 		w.t.Fatal(err)
 	}
 	o := hosts.Options{
-		State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Resolver: &check.Resolver{Servers: []string{w.resolver}}, CAs: []hosts.CA{{Directory: w.ca.Directory, Issuer: issuer, Identity: issuer.Identity}}, Challenges: ch,
-		Sealer: w.kek, Handshake: hosts.NewHandshake(w.ca.IssuerRoots(w.t), w.tlsPort), Roots: w.ca.IssuerRoots(w.t), Telemetry: tel, Scale: 0.01, Now: w.now,
+		State: w.state, Proposer: w.machine, Fetch: w.lib.Blob,
+		Resolver: &check.Resolver{Servers: []string{w.resolver}},
+		CAs:      []hosts.CA{{Directory: w.ca.Directory, Issuer: issuer, Identity: issuer.Identity}}, Challenges: ch,
+		Sealer: w.kek, Handshake: hosts.NewHandshake(w.ca.IssuerRoots(w.t), w.tlsPort), Roots: w.ca.IssuerRoots(w.t),
+		Telemetry: tel, Scale: 0.01, Now: w.now,
 	}
 	if wrap != nil {
 		wrap(&o)
@@ -384,14 +399,19 @@ func (m *machine) Propose(ctx context.Context, h command.Header, b command.Body)
 
 func (m *machine) must(t testing.TB, b command.Body) {
 	t.Helper()
-	if _, err := m.Propose(t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
+	if _, err := m.Propose(t.Context(), command.Header{
+		Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor},
+	}, b); err != nil {
 		t.Fatalf("%s: %v", b.Type(), err)
 	}
 }
 
 func (m *machine) tenant(t testing.TB, id fleet.TenantID) {
 	t.Helper()
-	m.must(t, command.TenantPut{Put: command.Put{Create: true}, ID: id, Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
+	m.must(t, command.TenantPut{
+		Put: command.Put{Create: true}, ID: id,
+		Spec: fleet.TenantSpec{Name: string(id), Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+	})
 }
 
 func (m *machine) host(t *testing.T, tenant fleet.TenantID, name fleet.HostName, label string) fleet.Host {
@@ -404,7 +424,9 @@ func (m *machine) host(t *testing.T, tenant fleet.TenantID, name fleet.HostName,
 }
 
 // wait blocks until ok is true, and fails the test with the host's status on timeout.
-func (m *machine) wait(t *testing.T, name fleet.HostName, condition string, ok func(*state.View, fleet.Host) bool) fleet.Host {
+func (m *machine) wait(
+	t *testing.T, name fleet.HostName, condition string, ok func(*state.View, fleet.Host) bool,
+) fleet.Host {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()

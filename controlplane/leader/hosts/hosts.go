@@ -83,7 +83,8 @@ type Options struct {
 }
 
 func (o *Options) validate() error {
-	if o.State == nil || o.Proposer == nil || o.Fetch == nil || o.Resolver == nil || o.Challenges == nil || o.Handshake == nil || o.Telemetry == nil {
+	if o.State == nil || o.Proposer == nil || o.Fetch == nil || o.Resolver == nil || o.Challenges == nil ||
+		o.Handshake == nil || o.Telemetry == nil {
 		return fleet.Invalid("hosts", "a required option of the host loop is missing")
 	}
 	if o.Sealer == nil {
@@ -196,7 +197,8 @@ func (l *Loop) proposeAs(ctx context.Context, h command.Header, b command.Body) 
 	case err == nil:
 		return nil
 	case errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrConflict), errors.Is(err, fleet.ErrStale):
-		l.o.Telemetry.Logger.DebugContext(ctx, "proposal skipped after concurrent change", "command", b.Type().String(), "err", err)
+		l.o.Telemetry.Logger.DebugContext(ctx, "proposal skipped after concurrent change", "command",
+			b.Type().String(), "err", err)
 		return nil
 	}
 	return fmt.Errorf("propose %s: %w", b.Type(), err)
@@ -210,7 +212,9 @@ func (l *Loop) countHosts() []observability.Sample {
 	}
 	var out []observability.Sample
 	for k, v := range n {
-		out = append(out, observability.Sample{Value: v, Attrs: []attribute.KeyValue{attribute.String("phase", k.phase), attribute.String("status", k.status)}})
+		out = append(out, observability.Sample{
+			Value: v, Attrs: []attribute.KeyValue{attribute.String("phase", k.phase), attribute.String("status", k.status)},
+		})
 	}
 	return out
 }

@@ -78,20 +78,27 @@ func TestLoop_ActivatesHosts(t *testing.T) {
 
 	t.Run("DNS-01 before traffic moves", func(t *testing.T) {
 		h := w.host(t, "acme", "dns.example.com", "l1")
-		got := w.wait(t, h.Name, "pending DNS", func(_ *state.View, h fleet.Host) bool { return h.Observed.Phase == fleet.PhasePendingDNS })
-		if o := got.Observed.Ownership; o.Reason != fleet.ReasonDNSMissing || o.Action != "set _acme-challenge.dns.example.com CNAME l1.dcv.edge.example" || o.NextCheck.IsZero() {
+		got := w.wait(t, h.Name, "pending DNS", func(_ *state.View, h fleet.Host) bool {
+			return h.Observed.Phase == fleet.PhasePendingDNS
+		})
+		if o := got.Observed.Ownership; o.Reason != fleet.ReasonDNSMissing ||
+			o.Action != "set _acme-challenge.dns.example.com CNAME l1.dcv.edge.example" || o.NextCheck.IsZero() {
 			t.Errorf("ownership %+v", o)
 		}
 		records := h.Records(zone)
 		w.setRecords(records[0])
-		got = w.wait(t, h.Name, "a verified certificate", func(_ *state.View, h fleet.Host) bool { return h.Observed.Phase == fleet.PhaseActive })
-		if got.Observed.Challenge != fleet.ChallengeDNS01 || got.Observed.Status != fleet.StatusPending || got.Observed.Certificate.State != fleet.ConditionTrue {
+		got = w.wait(t, h.Name, "a verified certificate", func(_ *state.View, h fleet.Host) bool {
+			return h.Observed.Phase == fleet.PhaseActive
+		})
+		if got.Observed.Challenge != fleet.ChallengeDNS01 || got.Observed.Status != fleet.StatusPending ||
+			got.Observed.Certificate.State != fleet.ConditionTrue {
 			t.Errorf("before traffic: %+v", got.Observed)
 		}
 		w.setRecords(records[1])
 		got = w.wait(t, h.Name, "active", isActive)
 		c, _ := w.state.Read().Certificate(h.Name)
-		if c.Generation != 1 || got.Observed.VerifiedGeneration != 1 || !got.Observed.Certificate.NextCheck.Equal(c.RenewAt()) || len(w.state.Read().OrdersOf(h.Name)) != 0 {
+		if c.Generation != 1 || got.Observed.VerifiedGeneration != 1 ||
+			!got.Observed.Certificate.NextCheck.Equal(c.RenewAt()) || len(w.state.Read().OrdersOf(h.Name)) != 0 {
 			t.Errorf("%+v with certificate generation %d", got.Observed, c.Generation)
 		}
 	})
@@ -122,7 +129,9 @@ func TestLoop_ActivatesHosts(t *testing.T) {
 		w.skew = 62 * 24 * time.Hour
 		w.mu.Unlock()
 		l.Check("dns.example.com")
-		got := w.wait(t, "dns.example.com", "second certificate", func(_ *state.View, h fleet.Host) bool { return h.Observed.VerifiedGeneration == 2 })
+		got := w.wait(t, "dns.example.com", "second certificate", func(_ *state.View, h fleet.Host) bool {
+			return h.Observed.VerifiedGeneration == 2
+		})
 		after, _ := w.state.Read().Certificate("dns.example.com")
 		// with the skewed clock, the next renewal is already due
 		if after.SPKI == before.SPKI || after.Generation != 2 || got.Observed.Phase != fleet.PhaseRenewing {
@@ -131,13 +140,15 @@ func TestLoop_ActivatesHosts(t *testing.T) {
 	})
 	t.Run("handshake failures", func(t *testing.T) {
 		handshake := hosts.NewHandshake(w.ca.IssuerRoots(t), w.tlsPort)
-		if err := handshake(t.Context(), "http.example.com", "other", []netip.Addr{edgeAddrs["n1"]}); !errors.Is(err, fleet.ErrStale) {
+		if err := handshake(t.Context(), "http.example.com", "other", []netip.Addr{edgeAddrs["n1"]}); !errors.Is(err,
+			fleet.ErrStale) {
 			t.Errorf("wrong key: got %v, want ErrStale", err)
 		}
 		if err := handshake(t.Context(), "nobody.example.com", "x", []netip.Addr{edgeAddrs["n1"]}); err == nil {
 			t.Error("handshake without a certificate succeeded")
 		}
-		if err := handshake(t.Context(), "http.example.com", "x", []netip.Addr{netip.MustParseAddr("127.0.0.99")}); err == nil {
+		if err := handshake(t.Context(), "http.example.com", "x",
+			[]netip.Addr{netip.MustParseAddr("127.0.0.99")}); err == nil {
 			t.Error("handshake with an unreachable node succeeded")
 		}
 	})
@@ -167,7 +178,9 @@ func TestOrder_ResumesWithSameKey(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- first.Run(ctx) }()
 	<-s.called
-	w.must(t, command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: h.Name, Token: "left-behind", Response: "x"}})
+	w.must(t, command.ChallengePut{
+		Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: h.Name, Token: "left-behind", Response: "x"},
+	})
 	cancel()
 	if err := <-done; err != nil {
 		t.Fatalf("Run after losing leadership: %v", err)
@@ -197,7 +210,9 @@ func (r staticResolver) CheckHost(context.Context, fleet.Host, fleet.HostName, [
 	return fleet.DNSFinding{Certificate: v, Traffic: v}, nil
 }
 
-func (staticResolver) Preflight(context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity) (fleet.DNSVerdict, error) {
+func (staticResolver) Preflight(
+	context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity,
+) (fleet.DNSVerdict, error) {
 	return fleet.DNSVerdict{OK: true}, nil
 }
 
@@ -246,8 +261,10 @@ func withLoop(t *testing.T, issuer hosts.Issuer, records staticResolver, workers
 		fetch := func(fleet.Digest) ([]byte, error) { return nil, fleet.ErrNotFound }
 		l, err := hosts.New(hosts.Options{
 			State: m.state, Proposer: m, Fetch: fetch, Resolver: records, CAs: singleCA(issuer),
-			Challenges: &hosts.Challenges{State: m.state, Proposer: m, Fetch: fetch, Now: now}, Sealer: m.kek, Workers: workers,
-			Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil }, Telemetry: observability.Discard(), Now: now,
+			Challenges: &hosts.Challenges{State: m.state, Proposer: m, Fetch: fetch, Now: now}, Sealer: m.kek,
+			Workers:   workers,
+			Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil },
+			Telemetry: observability.Discard(), Now: now,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -269,7 +286,9 @@ func withLoop(t *testing.T, issuer hosts.Issuer, records staticResolver, workers
 func TestLoop_WorkersBoundedAndFair(t *testing.T) {
 	r := &failingIssuer{err: &issuance.Problem{Type: "dns", Detail: "no", Status: 400}}
 	withLoop(t, r, true, 2, func(t *testing.T, m *machine) {
-		for _, n := range []fleet.HostName{"a.big.example", "b.big.example", "c.big.example", "d.big.example", "e.big.example", "f.big.example"} {
+		for _, n := range []fleet.HostName{
+			"a.big.example", "b.big.example", "c.big.example", "d.big.example", "e.big.example", "f.big.example",
+		} {
 			m.host(t, "big", n, string(n[0])+"1")
 		}
 		m.host(t, "small", "only.small.example", "s1")
@@ -300,7 +319,9 @@ func TestOrder_Backoff(t *testing.T) {
 			[]time.Duration{2 * time.Minute, 11 * time.Minute, 101 * time.Minute, 25 * time.Hour},
 		},
 		{
-			"rate limit", &issuance.Problem{Type: "rateLimited", Detail: "slow down", Status: 429, RetryAfter: 3 * time.Hour}, fleet.ReasonCARateLimited,
+			"rate limit",
+			&issuance.Problem{Type: "rateLimited", Detail: "slow down", Status: 429, RetryAfter: 3 * time.Hour},
+			fleet.ReasonCARateLimited,
 			[]time.Duration{3 * time.Hour, 3 * time.Hour},
 			[]time.Duration{3*time.Hour + 2*time.Second, 3*time.Hour + 2*time.Second},
 		},
@@ -310,7 +331,11 @@ func TestOrder_Backoff(t *testing.T) {
 			[]time.Duration{30 * time.Second, 5 * time.Minute, time.Minute},
 			[]time.Duration{92 * time.Second, 16 * time.Minute, 5 * time.Minute},
 		},
-		{"issuer panic", nil, fleet.ReasonCAUnavailable, []time.Duration{30 * time.Second}, []time.Duration{92 * time.Second}},
+		{
+			"issuer panic", nil, fleet.ReasonCAUnavailable,
+			[]time.Duration{30 * time.Second},
+			[]time.Duration{92 * time.Second},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := &failingIssuer{err: tc.err}
@@ -355,7 +380,10 @@ func TestCheck_RetriesOrder(t *testing.T) {
 	}{
 		{"manual check retries", &issuance.Problem{Type: "caa", Detail: "CAA forbids it", Status: 403}, false, 5},
 		{"client traffic does not retry", &issuance.Problem{Type: "caa", Detail: "CAA forbids it", Status: 403}, true, 4},
-		{"rate limit is respected", &issuance.Problem{Type: "rateLimited", Detail: "slow down", Status: 429, RetryAfter: 24 * time.Hour}, false, 1},
+		{
+			"rate limit is respected",
+			&issuance.Problem{Type: "rateLimited", Detail: "slow down", Status: 429, RetryAfter: 24 * time.Hour}, false, 1,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := &failingIssuer{err: tc.err}

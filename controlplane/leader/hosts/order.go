@@ -48,7 +48,9 @@ func (l *Loop) newOrder(ctx context.Context, h fleet.Host, cert *fleet.Certifica
 
 // attemptOrder makes one attempt to obtain the certificate. It rechecks DNS first, because a failed validation counts
 // against the CA's rate limits.
-func (l *Loop) attemptOrder(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord) result {
+func (l *Loop) attemptOrder(
+	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord,
+) result {
 	if deferred := l.checkCAs(o, l.o.Now()); deferred != nil {
 		return result{err: l.deferOrder(ctx, o, deferred)}
 	}
@@ -59,7 +61,8 @@ func (l *Loop) attemptOrder(ctx context.Context, h fleet.Host, zone fleet.HostNa
 	observed := res.apply(h.Observed)
 	if observed.Challenge == "" {
 		ownership, now := observed.Ownership, l.o.Now()
-		o.Problem, o.NextAttempt = hoststate.Problem(ownership.Reason, ownership.Message, ownership.Action), now.Add(l.s.Preflight(now.Sub(ownership.Since)))
+		o.Problem, o.NextAttempt = hoststate.Problem(ownership.Reason, ownership.Message, ownership.Action),
+			now.Add(l.s.Preflight(now.Sub(ownership.Since)))
 		res.err = l.propose(ctx, command.OrderPut{Order: o})
 		return res
 	}
@@ -74,7 +77,8 @@ func (l *Loop) attemptOrder(ctx context.Context, h fleet.Host, zone fleet.HostNa
 		// Too many nodes are late. Fall back to DNS-01, which needs no nodes, if the DCV record exists by now.
 		recheck := l.checkDNS(ctx, h, zone, edge)
 		if recheck.apply != nil && recheck.apply(h.Observed).Challenge == fleet.ChallengeDNS01 {
-			if _, forbidden := l.selectChallenge(ctx, h, zone, edge, rt.ca, []fleet.ChallengeType{fleet.ChallengeDNS01}); forbidden == nil {
+			if _, forbidden := l.selectChallenge(ctx, h, zone, edge, rt.ca,
+				[]fleet.ChallengeType{fleet.ChallengeDNS01}); forbidden == nil {
 				res, rt.via = recheck, fleet.ChallengeDNS01
 				chain, err = l.issue(ctx, l.withProgress(o), rt)
 			}
@@ -137,8 +141,9 @@ func (l *Loop) withProgress(o fleet.OrderRecord) fleet.OrderRecord {
 // abandoned.
 func (l *Loop) buildRequest(o fleet.OrderRecord, rt route) issuance.Request {
 	r := issuance.Request{
-		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, ChallengeTypes: []fleet.ChallengeType{rt.via}, URL: o.URL, Submitted: o.Submitted,
-		Save: l.saveFunc(rt.ca, o),
+		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, ChallengeTypes: []fleet.ChallengeType{rt.via}, URL: o.URL,
+		Submitted: o.Submitted,
+		Save:      l.saveFunc(rt.ca, o),
 	}
 	if l.findCA(o.CA) != rt.ca {
 		r.URL, r.Submitted = "", false
@@ -165,7 +170,8 @@ func (l *Loop) commitCertificate(ctx context.Context, o fleet.OrderRecord, ca *C
 		Serial: leaf.Serial, Issuer: leaf.Issuer, NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter, CA: ca.Directory,
 	}}
 	// A rejected commit counts as a failed attempt. Without the backoff, the order would be due again immediately.
-	if _, err := l.o.Proposer.Propose(ctx, leader.Header(loopName, l.o.Now()), command.CertificateCommit{Order: o.ID, Certificate: c}); err != nil {
+	if _, err := l.o.Proposer.Propose(ctx, leader.Header(loopName, l.o.Now()),
+		command.CertificateCommit{Order: o.ID, Certificate: c}); err != nil {
 		return fmt.Errorf("commit certificate: %w", err)
 	}
 	l.planRenewal(ctx, c.Certificate)
@@ -249,7 +255,9 @@ func (l *Loop) checkDNS(ctx context.Context, h fleet.Host, zone fleet.HostName, 
 	}
 	now := l.o.Now()
 	f = hoststate.AdjustForUpstreamCDN(h.Spec, f)
-	return result{apply: func(o fleet.HostObserved) fleet.HostObserved { return hoststate.ApplyDNSCheck(o, f, now, l.s.Schedule) }}
+	return result{
+		apply: func(o fleet.HostObserved) fleet.HostObserved { return hoststate.ApplyDNSCheck(o, f, now, l.s.Schedule) },
+	}
 }
 
 // verify checks the deployed certificate with TLS handshakes.

@@ -123,12 +123,15 @@ func serviceQueries(v *state.View) map[string]fleet.ConsulOrigin {
 }
 
 // syncWatches starts and stops watches to match need.
-func (l *OriginLoop) syncWatches(ctx context.Context, group *sync.WaitGroup, watched map[string]context.CancelFunc, need map[string]fleet.ConsulOrigin) {
+func (l *OriginLoop) syncWatches(
+	ctx context.Context, group *sync.WaitGroup, watched map[string]context.CancelFunc, need map[string]fleet.ConsulOrigin,
+) {
 	if l.o.Watcher == nil {
 		var err error
 		if len(need) > 0 {
-			err = fleet.NewError(fleet.ErrUnavailable, "consul", "hosts use %d Consul services as origins, but the leader has no Consul configured and keeps the last "+
-				"known instances: set consul.address as on the other members", len(need))
+			err = fleet.NewError(fleet.ErrUnavailable, "consul",
+				"hosts use %d Consul services as origins, but the leader has no Consul configured and keeps the last "+
+					"known instances: set consul.address as on the other members", len(need))
 		}
 		l.o.Degraded(err)
 		return
@@ -193,7 +196,8 @@ func (l *OriginLoop) commit(ctx context.Context, v *state.View) error {
 		}
 	}
 	for part := range slices.Chunk(changed, originHostsPerCommand) {
-		if _, err := l.o.Proposer.Propose(ctx, leader.Header("origins", r.now), command.OriginsResolve{Hosts: part}); err != nil {
+		if _, err := l.o.Proposer.Propose(ctx, leader.Header("origins", r.now),
+			command.OriginsResolve{Hosts: part}); err != nil {
 			return fmt.Errorf("resolve origins: %w", err)
 		}
 	}
@@ -217,7 +221,9 @@ func (l *OriginLoop) newResolver(v *state.View) originResolver {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, _ := v.Cluster()
-	r := originResolver{results: maps.Clone(l.results), allowed: map[fleet.TenantID][]netip.Prefix{}, zone: c.Zone, now: l.o.Now()}
+	r := originResolver{
+		results: maps.Clone(l.results), allowed: map[fleet.TenantID][]netip.Prefix{}, zone: c.Zone, now: l.o.Now(),
+	}
 	for _, t := range v.Tenants() {
 		r.allowed[t.ID] = t.Spec.AllowedOrigins
 	}
@@ -248,7 +254,9 @@ func (r originResolver) resolveHost(h fleet.Host, before fleet.HostOrigins) flee
 }
 
 // resolveService resolves one Consul origin, given its previous resolution.
-func (r originResolver) resolveService(h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, prev fleet.ResolvedOrigin) fleet.ResolvedOrigin {
+func (r originResolver) resolveService(
+	h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, prev fleet.ResolvedOrigin,
+) fleet.ResolvedOrigin {
 	next := fleet.ResolvedOrigin{URL: o.URL}
 	check := func(o fleet.Origin) error { return h.CheckInstance(o, r.zone, r.allowed[h.Tenant], r.edgeAddrs) }
 	a := r.results[c.Query()]
@@ -257,7 +265,9 @@ func (r originResolver) resolveService(h fleet.Host, o fleet.Origin, c fleet.Con
 		if err := check(server); err == nil {
 			next.Instances = append(next.Instances, server)
 		} else if len(next.Rejected) < fleet.MaxInstances {
-			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: leader.Truncate(server.URL, maxInstanceText), Reason: leader.Truncate(err.Error(), maxInstanceText)})
+			next.Rejected = append(next.Rejected, fleet.RejectedInstance{
+				Instance: leader.Truncate(server.URL, maxInstanceText), Reason: leader.Truncate(err.Error(), maxInstanceText),
+			})
 		}
 	}
 	excess := max(0, len(next.Instances)-fleet.MaxInstances)
@@ -278,7 +288,9 @@ func (r originResolver) resolveService(h fleet.Host, o fleet.Origin, c fleet.Con
 }
 
 // condition returns the condition of a resolved service.
-func (r originResolver) condition(c fleet.ConsulOrigin, a serviceResult, next, prev fleet.ResolvedOrigin, kept bool, excess int) fleet.Condition {
+func (r originResolver) condition(
+	c fleet.ConsulOrigin, a serviceResult, next, prev fleet.ResolvedOrigin, kept bool, excess int,
+) fleet.Condition {
 	out := fleet.Condition{State: fleet.ConditionTrue, Since: r.now}
 	switch {
 	case !a.known && prev.URL != "" && (a.err == nil || len(next.Instances) > 0):
@@ -289,10 +301,12 @@ func (r originResolver) condition(c fleet.ConsulOrigin, a serviceResult, next, p
 		out.Action = "register the service or fix its health checks; until then, nodes treat this host as unknown"
 		switch {
 		case len(next.Rejected) > 0:
-			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)
+			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected,
+				rejectionMessage(next.Rejected)
 			out.Action = "fix the registration, or have an operator allow the range for this tenant"
 		case a.err != nil:
-			out.Message, out.Action = "Consul is unavailable, so the instances of "+c.Query()+" are not known yet", "no action is required; the vendor sees this in 'fleetctl cluster check'"
+			out.Message, out.Action = "Consul is unavailable, so the instances of "+c.Query()+" are not known yet",
+				"no action is required; the vendor sees this in 'fleetctl cluster check'"
 		case !a.known:
 			out.Message = "querying Consul for " + c.Query()
 		}
@@ -301,13 +315,15 @@ func (r originResolver) condition(c fleet.ConsulOrigin, a serviceResult, next, p
 		out.Message = fmt.Sprintf("Consul has no healthy instance of %s; keeping the last %d", c.Query(), len(next.Instances))
 		out.Action = "fix the service's health checks"
 		if len(next.Rejected) > 0 {
-			out.Reason, out.Message = fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)+"; keeping the last known good instances"
+			out.Reason, out.Message = fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)+
+				"; keeping the last known good instances"
 		}
 	case len(next.Rejected) > 0:
 		out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)
 		out.Action = "fix the registration, or have an operator allow the range for this tenant"
 	case excess > 0:
-		out.Message = fmt.Sprintf("%d more healthy instances are not used: a host has at most %d servers", excess, fleet.MaxInstances)
+		out.Message = fmt.Sprintf("%d more healthy instances are not used: a host has at most %d servers", excess,
+			fleet.MaxInstances)
 	}
 	if out.State == prev.Condition.State && out.Reason == prev.Condition.Reason {
 		out.Since = prev.Condition.Since
@@ -319,7 +335,8 @@ func rejectionMessage(rejected []fleet.RejectedInstance) string {
 	if len(rejected) == 1 {
 		return "instance " + rejected[0].Instance + " is rejected: " + rejected[0].Reason
 	}
-	return fmt.Sprintf("%d instances are rejected, the first is %s: %s", len(rejected), rejected[0].Instance, rejected[0].Reason)
+	return fmt.Sprintf("%d instances are rejected, the first is %s: %s", len(rejected), rejected[0].Instance,
+		rejected[0].Reason)
 }
 
 // sameOrigins reports whether two resolutions are equivalent, so that no write is needed. A host without services has
@@ -327,6 +344,7 @@ func rejectionMessage(rejected []fleet.RejectedInstance) string {
 func sameOrigins(a, b fleet.HostOrigins) bool {
 	return slices.EqualFunc(a.Services, b.Services, func(x, y fleet.ResolvedOrigin) bool {
 		return x.URL == y.URL && slices.Equal(x.Instances, y.Instances) && slices.Equal(x.Rejected, y.Rejected) &&
-			x.Condition.State == y.Condition.State && x.Condition.Reason == y.Condition.Reason && x.Condition.Message == y.Condition.Message
+			x.Condition.State == y.Condition.State && x.Condition.Reason == y.Condition.Reason &&
+			x.Condition.Message == y.Condition.Message
 	})
 }

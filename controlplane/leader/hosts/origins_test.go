@@ -210,7 +210,8 @@ func TestOriginLoop_RejectsInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newOriginCluster(t, webService)
 		defer c.lead(c)()
-		c.respond(nil, "10.0.0.1", "127.0.0.1", "169.254.169.254", "198.51.100.1", "lb.edge.example.net", "www.acme.example", "", "a b", strings.Repeat("x", 70000))
+		c.respond(nil, "10.0.0.1", "127.0.0.1", "169.254.169.254", "198.51.100.1", "lb.edge.example.net",
+			"www.acme.example", "", "a b", strings.Repeat("x", 70000))
 		c.wantService("all instances rejected", condFalse, fleet.ReasonOriginRejected)
 		o, _ := c.state.Read().HostOrigins(consulHost)
 		if n := len(o.Services[0].Rejected); n != 9 {
@@ -222,7 +223,8 @@ func TestOriginLoop_RejectsInstances(t *testing.T) {
 			}
 		}
 		c.respond(nil, "10.0.0.1", "203.0.113.7", "app.example.org")
-		c.wantService("valid instances are used", condFalse, fleet.ReasonOriginRejected, instanceA, "http://app.example.org:80")
+		c.wantService("valid instances are used", condFalse, fleet.ReasonOriginRejected, instanceA,
+			"http://app.example.org:80")
 		allow := func(ps ...netip.Prefix) {
 			c.write(func(tx *state.Tx) {
 				v, _ := tx.Tenant("acme")
@@ -252,7 +254,8 @@ func TestOriginLoop_SyncsWatches(t *testing.T) {
 		watches("api?tag=x", "web")
 		c.respond(nil, "203.0.113.7")
 		o, _ := c.state.Read().HostOrigins(consulHost)
-		if len(o.Services) != 3 || o.Services[0].Instances[0].URL != instanceA || o.Services[2].Instances[0].URL != "https://203.0.113.7:80" {
+		if len(o.Services) != 3 || o.Services[0].Instances[0].URL != instanceA ||
+			o.Services[2].Instances[0].URL != "https://203.0.113.7:80" {
 			t.Errorf("%+v", o)
 		}
 		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, "consul://api?tag=x") })
@@ -275,7 +278,8 @@ func TestOriginLoop_SyncsWatches(t *testing.T) {
 		}
 		c.respond(nil, many...)
 		o, _ = c.state.Read().HostOrigins("h7.acme.example")
-		if n := len(o.Services[0].Instances); n != fleet.MaxInstances || !strings.Contains(o.Services[0].Condition.Message, "84 more") {
+		if n := len(o.Services[0].Instances); n != fleet.MaxInstances ||
+			!strings.Contains(o.Services[0].Condition.Message, "84 more") {
 			t.Errorf("got %d instances: %+v", n, o.Services[0].Condition)
 		}
 		if n := c.proposals - before; n != 4 {
@@ -296,7 +300,8 @@ func TestOriginLoop_WithoutConsul(t *testing.T) {
 		stop = c.lead(nil)
 		defer func() { stop() }()
 		c.wantService("keeps the last instances", condTrue, "", instanceA)
-		if !errors.Is(c.degraded, fleet.ErrUnavailable) || !strings.Contains(c.degraded.Error(), "consul.address") || c.proposals != before {
+		if !errors.Is(c.degraded, fleet.ErrUnavailable) || !strings.Contains(c.degraded.Error(), "consul.address") ||
+			c.proposals != before {
 			t.Errorf("degraded: %v", c.degraded)
 		}
 		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, "https://203.0.113.1") })

@@ -77,7 +77,8 @@ func (l *Loop) renewalWindow(ctx context.Context, c fleet.Certificate) (w issuan
 }
 
 func sameRenewal(a, b fleet.Renewal) bool {
-	return a.At.Equal(b.At) && a.Source == b.Source && a.Start.Equal(b.Start) && a.End.Equal(b.End) && a.Explanation == b.Explanation
+	return a.At.Equal(b.At) && a.Source == b.Source && a.Start.Equal(b.Start) && a.End.Equal(b.End) &&
+		a.Explanation == b.Explanation
 }
 
 // renewalPoll is the time of the next poll for a certificate generation.

@@ -84,7 +84,8 @@ func (l *RevocationLoop) revoke(ctx context.Context, r fleet.RevocationRecord) (
 	if ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}
-	log := l.Logger.With("host", string(r.Host), "tenant", string(r.Tenant), "serial", r.Serial, "generation", r.Generation, "reason", string(r.Reason))
+	log := l.Logger.With("host", string(r.Host), "tenant", string(r.Tenant), "serial", r.Serial, "generation",
+		r.Generation, "reason", string(r.Reason))
 	if err == nil {
 		log.InfoContext(ctx, "certificate revoked")
 		return revocationIdleInterval, l.propose(ctx, command.RevocationPut{ID: r.ID, Revoked: true, Attempts: r.Attempts})
@@ -93,7 +94,10 @@ func (l *RevocationLoop) revoke(ctx context.Context, r fleet.RevocationRecord) (
 	wait += time.Duration(rand.Int64N(int64(wait/4) + 1))
 	log.WarnContext(ctx, "failed to revoke certificate", "attempts", r.Attempts+1, "err", err)
 	text := err.Error()
-	return wait, l.propose(ctx, command.RevocationPut{ID: r.ID, Attempts: r.Attempts + 1, NextAttempt: l.Now().Add(wait), Problem: text[:min(len(text), maxRevocationProblem)]})
+	return wait, l.propose(ctx, command.RevocationPut{
+		ID: r.ID, Attempts: r.Attempts + 1, NextAttempt: l.Now().Add(wait),
+		Problem: text[:min(len(text), maxRevocationProblem)],
+	})
 }
 
 // propose commits b. It ignores errors from concurrent changes and deletions, which the next step handles.

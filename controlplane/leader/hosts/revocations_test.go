@@ -59,7 +59,8 @@ func (w *revocationFixture) requestCount() int {
 func (w *revocationFixture) must(bs ...command.Body) {
 	w.t.Helper()
 	for _, b := range bs {
-		if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
+		if _, err := w.Propose(w.t.Context(),
+			command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
 			w.t.Fatalf("%s: %v", b.Type(), err)
 		}
 	}
@@ -69,9 +70,16 @@ func (w *revocationFixture) must(bs ...command.Body) {
 func (w *revocationFixture) issue(generation uint64, id fleet.OrderID) {
 	w.t.Helper()
 	w.must(
-		command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{Order: fleet.Order{ID: id, Host: "a.example.com", Tenant: "acme", Generation: generation, State: fleet.OrderQueued}, SPKI: string(id)}},
+		command.OrderPut{
+			Put: command.Put{Create: true}, Order: fleet.OrderRecord{
+				Order: fleet.Order{
+					ID: id, Host: "a.example.com", Tenant: "acme", Generation: generation, State: fleet.OrderQueued,
+				}, SPKI: string(id),
+			},
+		},
 		command.CertificateCommit{Order: id, Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{
-			Host: "a.example.com", Tenant: "acme", Generation: generation, SPKI: string(id), Serial: string(id), Chain: "chain-" + string(id),
+			Host: "a.example.com", Tenant: "acme", Generation: generation, SPKI: string(id), Serial: string(id),
+			Chain:     "chain-" + string(id),
 			NotBefore: time.Now(), NotAfter: time.Now().Add(90 * 24 * time.Hour),
 		}}},
 	)
@@ -79,14 +87,20 @@ func (w *revocationFixture) issue(generation uint64, id fleet.OrderID) {
 
 func (w *revocationFixture) observe(generation uint64) {
 	w.t.Helper()
-	w.must(command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive, VerifiedGeneration: generation}})
+	w.must(command.HostObserve{
+		Name: "a.example.com", Tenant: "acme",
+		Observed: fleet.HostObserved{Phase: fleet.PhaseActive, VerifiedGeneration: generation},
+	})
 }
 
 // lead runs the loop until stop is called.
 func (w *revocationFixture) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan struct{})
-	loop := &hosts.RevocationLoop{State: w.state, Proposer: w, Revoker: func(string) hosts.Revoker { return w }, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() }}
+	loop := &hosts.RevocationLoop{
+		State: w.state, Proposer: w, Revoker: func(string) hosts.Revoker { return w },
+		Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() },
+	}
 	go func() { defer close(done); _ = loop.Run(ctx) }()
 	return func() { cancel(); <-done }
 }
@@ -105,9 +119,21 @@ func newRevocationFixture(t *testing.T) *revocationFixture {
 	s := state.New()
 	w := &revocationFixture{t: t, state: s, raft: fsmtest.NewLog(s)}
 	w.must(
-		command.ClusterInit{Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example"}}, Member: fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "t", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)}},
-		command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}},
-		command.HostPut{Put: command.Put{Create: true}, Name: "a.example.com", Tenant: "acme", Label: "l", Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}},
+		command.ClusterInit{
+			Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example"}},
+			Member:  fleet.Member{ID: "m1"},
+			Token: fleet.TokenRecord{
+				Token: fleet.Token{ID: "t", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes),
+			},
+		},
+		command.TenantPut{
+			Put: command.Put{Create: true}, ID: "acme",
+			Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+		},
+		command.HostPut{
+			Put: command.Put{Create: true}, Name: "a.example.com", Tenant: "acme", Label: "l",
+			Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+		},
 	)
 	w.issue(1, "o1")
 	w.observe(1)
@@ -128,7 +154,8 @@ func TestRevocation_AfterReplacementIsServed(t *testing.T) {
 		w.set(errors.New("away"), false)
 		w.observe(2)
 		time.Sleep(time.Minute)
-		if r := w.revocation(); r.State != fleet.RevocationWaiting || r.Attempts != 1 || r.Problem != "away" || r.NextAttempt.IsZero() {
+		if r := w.revocation(); r.State != fleet.RevocationWaiting || r.Attempts != 1 || r.Problem != "away" ||
+			r.NextAttempt.IsZero() {
 			t.Fatalf("%+v", r)
 		}
 		w.set(nil, true)
@@ -142,7 +169,8 @@ func TestRevocation_AfterReplacementIsServed(t *testing.T) {
 		w.set(nil, false)
 		stop = w.lead()
 		time.Sleep(time.Minute)
-		if r := w.revocation(); r.State != fleet.RevocationDone || r.Generation != 1 || r.RevokedAt.IsZero() || w.requestCount() != before+1 || w.requests[0] != "chain-o1/key_compromise" {
+		if r := w.revocation(); r.State != fleet.RevocationDone || r.Generation != 1 || r.RevokedAt.IsZero() ||
+			w.requestCount() != before+1 || w.requests[0] != "chain-o1/key_compromise" {
 			t.Errorf("%+v, requests %q", r, w.requests)
 		}
 		// There are no further requests, and the record is deleted when the certificate expires.
@@ -159,7 +187,9 @@ func TestRevocation_Immediate(t *testing.T) {
 		w := newRevocationFixture(t)
 		stop := w.lead()
 		defer stop()
-		w.must(command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: 1, Reason: fleet.RevokeSuperseded, Immediate: true})
+		w.must(command.CertificateRevoke{
+			Host: "a.example.com", Tenant: "acme", Generation: 1, Reason: fleet.RevokeSuperseded, Immediate: true,
+		})
 		time.Sleep(time.Minute)
 		if r := w.revocation(); r.State != fleet.RevocationDone || w.requests[0] != "chain-o1/superseded" {
 			t.Errorf("%+v, requests %q", r, w.requests)

@@ -69,7 +69,8 @@ type run struct {
 
 func newRun(l *Loop) *run {
 	return &run{
-		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), checkSchedule: newCheckSchedule(), queues: newQueues(l.o.Workers, l.o.Lookups),
+		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), checkSchedule: newCheckSchedule(),
+		queues:  newQueues(l.o.Workers, l.o.Lookups),
 		results: make(chan result, l.o.Workers+l.o.Lookups), unapplied: map[fleet.HostName][]result{},
 	}
 }
@@ -78,7 +79,8 @@ func (r *run) loop(ctx context.Context) error {
 	defer r.feed.Close()
 	for ctx.Err() == nil {
 		// Watch before the step reads the state, so that concurrent changes wake the next step.
-		edges, all := r.o.State.Watch(state.Manifests, state.Nodes, state.Tenants), r.o.State.Watch(state.Clusters, state.Epochs)
+		edges, all := r.o.State.Watch(state.Manifests, state.Nodes, state.Tenants), r.o.State.Watch(state.Clusters,
+			state.Epochs)
 		wake, err := r.step(ctx)
 		if err != nil {
 			return ignoreCanceled(ctx, err)
@@ -237,7 +239,8 @@ func (r *run) decideHost(v *state.View, h fleet.Host, e *scheduleEntry, results 
 		return time.Time{}, r.expire(h)
 	}
 	f, order, _ := r.facts(v, h, now)
-	retryNow := e.retryOrder && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.IsWaitingForCA(*f.Order)
+	retryNow := e.retryOrder && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) &&
+		!hoststate.IsWaitingForCA(*f.Order)
 	if e.retryOrder = false; retryNow {
 		order.NextAttempt, f.Order.NextAttempt = now, now
 	}
@@ -265,7 +268,9 @@ func (r *run) decideHost(v *state.View, h fleet.Host, e *scheduleEntry, results 
 }
 
 // record commits the observed state of h and creates its next order if one is due.
-func (r *run) record(ctx context.Context, h fleet.Host, stored fleet.HostObserved, cert *fleet.Certificate, order bool) error {
+func (r *run) record(
+	ctx context.Context, h fleet.Host, stored fleet.HostObserved, cert *fleet.Certificate, order bool,
+) error {
 	if !hoststate.Equal(stored, h.Observed) {
 		if err := r.propose(ctx, command.HostObserve{Name: h.Name, Tenant: h.Tenant, Observed: h.Observed}); err != nil {
 			return err
@@ -302,7 +307,9 @@ func (r *run) enqueue(h fleet.Host, p hoststate.Plan, checkNow bool, now time.Ti
 // facts returns the inputs for planning h, its pending order as stored, and the addresses of the nodes that should
 // serve its certificate.
 func (r *run) facts(v *state.View, h fleet.Host, now time.Time) (hoststate.Facts, fleet.OrderRecord, []netip.Addr) {
-	f := hoststate.Facts{Host: h, Now: now, Attempting: r.queues.isRunning(job{jobIssue, h.Name, h.Tenant}), Challenged: r.challenged[h.Name]}
+	f := hoststate.Facts{
+		Host: h, Now: now, Attempting: r.queues.isRunning(job{jobIssue, h.Name, h.Tenant}), Challenged: r.challenged[h.Name],
+	}
 	var order fleet.OrderRecord
 	for _, o := range v.OrdersOf(h.Name) {
 		if o.State == fleet.OrderQueued {
@@ -315,10 +322,13 @@ func (r *run) facts(v *state.View, h fleet.Host, now time.Time) (hoststate.Facts
 		tenant, _ := v.Tenant(h.Tenant)
 		f.Rekey = v.Epoch(tenant.Spec.Group).NeedsRekey(c.Certificate)
 		if h.Observed.VerifiedGeneration != c.Generation {
-			d := r.inspect.certsDeployment(v, h, now, func(in bundleContent) bool { return in.generations[h.Name] >= c.Generation })
+			d := r.inspect.certsDeployment(v, h, now, func(in bundleContent) bool {
+				return in.generations[h.Name] >= c.Generation
+			})
 			f.Edges, edges = &d.Deployment, d.edges
 		}
-	} else if h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed) && !hoststate.ServesPlainHTTP(h.Observed) {
+	} else if h.Spec.Certificate == fleet.CertificateNone && hoststate.IsOwnershipProven(h.Observed) &&
+		!hoststate.ServesPlainHTTP(h.Observed) {
 		f.Edges = &r.inspect.plainDeployment(v, h, now).Deployment
 	}
 	return f, order, edges
@@ -367,5 +377,6 @@ func (r *run) logUploadNeeded(ctx context.Context, h fleet.Host, before fleet.Ho
 	if c.Reason != fleet.ReasonUploadNeeded || c.Message == before.Certificate.Message || h.Observed.VerifiedGeneration == 0 {
 		return
 	}
-	r.o.Telemetry.Logger.WarnContext(ctx, "certificate needs an upload", "host", string(h.Name), "tenant", string(h.Tenant), "reason", c.Reason, "message", c.Message)
+	r.o.Telemetry.Logger.WarnContext(ctx, "certificate needs an upload", "host", string(h.Name), "tenant",
+		string(h.Tenant), "reason", c.Reason, "message", c.Message)
 }

@@ -25,7 +25,9 @@ type slowResolver struct {
 	checked        []fleet.HostName
 }
 
-func (s *slowResolver) CheckHost(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr) (fleet.DNSFinding, error) {
+func (s *slowResolver) CheckHost(
+	_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr,
+) (fleet.DNSFinding, error) {
 	s.mu.Lock()
 	s.inFlight++
 	s.peak = max(s.peak, s.inFlight)
@@ -43,7 +45,9 @@ func (s *slowResolver) CheckHost(_ context.Context, h fleet.Host, _ fleet.HostNa
 	return finding(verdictMissing, verdictMissing), nil
 }
 
-func (*slowResolver) Preflight(context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity) (fleet.DNSVerdict, error) {
+func (*slowResolver) Preflight(
+	context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity,
+) (fleet.DNSVerdict, error) {
 	return verdictOK, nil
 }
 
@@ -73,8 +77,14 @@ func (m *machine) addBrokenHosts(n int, since time.Duration) {
 	c := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Since: at.Add(-since), NextCheck: at}
 	tx := m.state.Write()
 	for i := range n {
-		h := fleet.Host{Name: fleet.HostName(fmt.Sprintf("h%05d.big.example", i)), Tenant: "big", Desired: fleet.HostDesired{Label: fmt.Sprintf("b%d", i)}}
-		h.Observed = fleet.HostObserved{Phase: fleet.PhasePendingDNS, Status: fleet.StatusPending, Ownership: c, Routing: c, Certificate: fleet.Condition{State: fleet.ConditionWaiting, Since: c.Since}}
+		h := fleet.Host{
+			Name: fleet.HostName(fmt.Sprintf("h%05d.big.example", i)), Tenant: "big",
+			Desired: fleet.HostDesired{Label: fmt.Sprintf("b%d", i)},
+		}
+		h.Observed = fleet.HostObserved{
+			Phase: fleet.PhasePendingDNS, Status: fleet.StatusPending, Ownership: c, Routing: c,
+			Certificate: fleet.Condition{State: fleet.ConditionWaiting, Since: c.Since},
+		}
 		tx.PutHost(h)
 	}
 	tx.Commit()
@@ -108,7 +118,9 @@ func TestLoop_BrokenHostsDoNotDelayOthers(t *testing.T) {
 				r.mu.Unlock()
 				start := time.Now()
 				m.host(t, "small", "new.small.example", "s1")
-				m.wait(t, "new.small.example", "an order", func(v *state.View, _ fleet.Host) bool { return len(v.OrdersOf("new.small.example")) > 0 })
+				m.wait(t, "new.small.example", "an order", func(v *state.View, _ fleet.Host) bool {
+					return len(v.OrdersOf("new.small.example")) > 0
+				})
 				if waited := time.Since(start); waited > 10*time.Second {
 					t.Errorf("new host waited %s", waited)
 				}
@@ -145,9 +157,11 @@ func newScaleLoop(tb testing.TB, m *machine, r hosts.Resolver) *hosts.Loop {
 	now := func() time.Time { return time.Now().UTC() }
 	fetch := func(fleet.Digest) ([]byte, error) { return nil, fleet.ErrNotFound }
 	l, err := hosts.New(hosts.Options{
-		State: m.state, Proposer: m, Fetch: fetch, Resolver: r, CAs: singleCA(&failingIssuer{err: &issuance.Problem{Detail: "away"}}),
+		State: m.state, Proposer: m, Fetch: fetch, Resolver: r,
+		CAs:        singleCA(&failingIssuer{err: &issuance.Problem{Detail: "away"}}),
 		Challenges: &hosts.Challenges{State: m.state, Proposer: m, Fetch: fetch, Now: now}, Sealer: m.kek, Lookups: lookups,
-		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil }, Telemetry: observability.Discard(), Now: now,
+		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil },
+		Telemetry: observability.Discard(), Now: now,
 	})
 	if err != nil {
 		tb.Fatal(err)
@@ -164,12 +178,18 @@ func BenchmarkWake(b *testing.B) {
 	ok := fleet.Condition{State: fleet.ConditionTrue, Since: now, NextCheck: now.Add(time.Hour)}
 	tx := m.state.Write()
 	for i := range n {
-		h := fleet.Host{Name: fleet.HostName(fmt.Sprintf("h%05d.big.example", i)), Tenant: "big", Desired: fleet.HostDesired{Label: fmt.Sprintf("b%d", i)}}
-		c := fleet.Certificate{Host: h.Name, Tenant: "big", Generation: 1, NotBefore: now, NotAfter: now.Add(90 * 24 * time.Hour)}
+		h := fleet.Host{
+			Name: fleet.HostName(fmt.Sprintf("h%05d.big.example", i)), Tenant: "big",
+			Desired: fleet.HostDesired{Label: fmt.Sprintf("b%d", i)},
+		}
+		c := fleet.Certificate{
+			Host: h.Name, Tenant: "big", Generation: 1, NotBefore: now, NotAfter: now.Add(90 * 24 * time.Hour),
+		}
 		certificate := ok
 		certificate.NextCheck = c.RenewAt()
 		h.Observed = fleet.HostObserved{
-			Phase: fleet.PhaseActive, Status: fleet.StatusActive, Challenge: fleet.ChallengeDNS01, VerifiedGeneration: 1, Ownership: ok, Routing: ok, Certificate: certificate,
+			Phase: fleet.PhaseActive, Status: fleet.StatusActive, Challenge: fleet.ChallengeDNS01,
+			VerifiedGeneration: 1, Ownership: ok, Routing: ok, Certificate: certificate,
 		}
 		tx.PutHost(h)
 		tx.PutCertificate(fleet.CertificateRecord{Certificate: c})

@@ -231,7 +231,10 @@ type queues struct {
 
 func newQueues(workers, lookups int) *queues {
 	q := &queues{workers: workers, lookups: lookups, busy: map[job]jobClass{}}
-	q.limits = [numClasses]int{classRenewal: fractionOf(workers, 3, 4), classOrder: workers, classFresh: fractionOf(lookups, 7, 8), classRoutine: fractionOf(lookups, 3, 4), classStale: fractionOf(lookups, 1, 2)}
+	q.limits = [numClasses]int{
+		classRenewal: fractionOf(workers, 3, 4), classOrder: workers, classFresh: fractionOf(lookups, 7, 8),
+		classRoutine: fractionOf(lookups, 3, 4), classStale: fractionOf(lookups, 1, 2),
+	}
 	for c := range q.waiting {
 		q.waiting[c] = newFairQueue()
 	}

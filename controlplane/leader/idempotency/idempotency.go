@@ -48,7 +48,8 @@ func (l *Loop) deleteExpired(ctx context.Context) error {
 		if len(l.State.Read().ExpiredIdempotency(now, 1)) == 0 {
 			return nil
 		}
-		if _, err := l.Proposer.Propose(ctx, leader.Header("idempotency", now), command.IdempotencyKeysExpire{Before: now, Limit: batchSize}); err != nil {
+		if _, err := l.Proposer.Propose(ctx, leader.Header("idempotency", now),
+			command.IdempotencyKeysExpire{Before: now, Limit: batchSize}); err != nil {
 			return fmt.Errorf("delete expired idempotency keys: %w", err)
 		}
 	}

@@ -36,9 +36,13 @@ func TestLoop_DeletesExpiredKeys(t *testing.T) {
 		tx := s.Write()
 		const n = 5_000 // needs more than one batch
 		for i := range uint64(n) {
-			tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
+			tx.PutIdempotency(fleet.IdempotencyRecord{
+				Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1,
+			})
 		}
-		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
+		tx.PutIdempotency(fleet.IdempotencyRecord{
+			Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1,
+		})
 		tx.SetIndex(n + 1)
 		tx.Commit()
 		c := &cluster{raft: fsmtest.NewLog(s)}

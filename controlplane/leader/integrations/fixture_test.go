@@ -41,8 +41,9 @@ type fixture struct {
 func newFixture(t *testing.T, names ...string) *fixture {
 	t.Helper()
 	w := &fixture{
-		t: t, state: state.New(), arrived: map[string][]fleet.EventID{}, batches: map[string][]string{}, attempts: map[string]int{},
-		respond: func(string, delivery.Batch) delivery.Outcome { return delivery.Outcome{OK: true, Status: 200} },
+		t: t, state: state.New(), arrived: map[string][]fleet.EventID{}, batches: map[string][]string{},
+		attempts: map[string]int{},
+		respond:  func(string, delivery.Batch) delivery.Outcome { return delivery.Outcome{OK: true, Status: 200} },
 	}
 	w.raft = fsmtest.NewLog(w.state)
 	var err error
@@ -66,7 +67,10 @@ func (w *fixture) put(name string, create bool, change func(*fleet.IntegrationSp
 	w.t.Helper()
 	i, _ := w.state.Read().Integration("acme", fleet.IntegrationID(name))
 	if create {
-		i.Integration = fleet.Integration{ID: fleet.IntegrationID(name), Tenant: "acme", Kind: fleet.IntegrationWebhook, Target: "https://x", Spec: fleet.IntegrationSpec{Format: fleet.FormatJSON}}
+		i.Integration = fleet.Integration{
+			ID: fleet.IntegrationID(name), Tenant: "acme", Kind: fleet.IntegrationWebhook, Target: "https://x",
+			Spec: fleet.IntegrationSpec{Format: fleet.FormatJSON},
+		}
 	}
 	i.Generation++
 	change(&i.Spec)
@@ -74,7 +78,8 @@ func (w *fixture) put(name string, create bool, change func(*fleet.IntegrationSp
 	if i.Secret, err = delivery.Encrypt(w.kek, i.Integration, fleet.IntegrationSecret{URL: "https://" + name}); err != nil {
 		w.t.Fatal(err)
 	}
-	if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now()}, command.IntegrationPut{Put: command.Put{Create: create}, Integration: i}); err != nil {
+	if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now()},
+		command.IntegrationPut{Put: command.Put{Create: create}, Integration: i}); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -137,7 +142,10 @@ func (w *fixture) setResponder(f func(string, delivery.Batch) delivery.Outcome) 
 }
 
 func (w *fixture) loop() *integrations.Loop {
-	return integrations.New(integrations.Options{State: w.state, Proposer: w, Events: w.events, Sealer: w.kek, Send: w.send, Telemetry: observability.Discard(), Now: time.Now})
+	return integrations.New(integrations.Options{
+		State: w.state, Proposer: w, Events: w.events, Sealer: w.kek, Send: w.send, Telemetry: observability.Discard(),
+		Now: time.Now,
+	})
 }
 
 // lead runs a loop until stop is called.

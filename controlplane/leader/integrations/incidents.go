@@ -49,7 +49,9 @@ func (l *IncidentLoop) countOpen() (out []observability.Sample) {
 		}
 	}
 	for _, s := range fleet.FindingSeverities {
-		out = append(out, observability.Sample{Value: n[s], Attrs: []attribute.KeyValue{attribute.String("severity", string(s))}})
+		out = append(out, observability.Sample{
+			Value: n[s], Attrs: []attribute.KeyValue{attribute.String("severity", string(s))},
+		})
 	}
 	return out
 }

@@ -44,7 +44,9 @@ func (p *noticeRecorder) wantNotices(t *testing.T, want ...string) {
 func TestIncidentLoop_NotifiesOncePerUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, p := state.New(), &noticeRecorder{}
-		l := integrations.NewIncidentLoop(integrations.IncidentOptions{State: s, VendorTenant: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now})
+		l := integrations.NewIncidentLoop(integrations.IncidentOptions{
+			State: s, VendorTenant: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now,
+		})
 		lead := func() (stop func()) {
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
@@ -60,7 +62,11 @@ func TestIncidentLoop_NotifiesOncePerUpdate(t *testing.T) {
 		put := func(id, title string, at fleet.IncidentState, tenants ...fleet.TenantID) {
 			revision++
 			tx := s.Write()
-			tx.PutIncident(fleet.Incident{ID: id, State: at, IncidentSpec: fleet.IncidentSpec{Title: title, Severity: fleet.FindingHigh, Tenants: tenants}, Meta: fleet.Meta{Revision: revision, UpdatedAt: time.Now()}})
+			tx.PutIncident(fleet.Incident{
+				ID: id, State: at,
+				IncidentSpec: fleet.IncidentSpec{Title: title, Severity: fleet.FindingHigh, Tenants: tenants},
+				Meta:         fleet.Meta{Revision: revision, UpdatedAt: time.Now()},
+			})
 			tx.Commit()
 		}
 

@@ -91,7 +91,9 @@ func New(o Options) *Loop {
 		o: o, delivered: o.Telemetry.Counter("edgefleet_integration_deliveries_total"),
 		notices: make(chan fleet.Event, maxNotices), barrier: make(chan chan struct{}),
 	}
-	for _, k := range []fleet.IntegrationKind{fleet.IntegrationWebhook, fleet.IntegrationSyslog, fleet.IntegrationOTLP, fleet.IntegrationChat} {
+	for _, k := range []fleet.IntegrationKind{
+		fleet.IntegrationWebhook, fleet.IntegrationSyslog, fleet.IntegrationOTLP, fleet.IntegrationChat,
+	} {
 		for _, r := range []string{"ok", "failed"} {
 			// initialize the series so that the first failure shows as an increase
 			l.delivered.Add(context.Background(), 0, deliveryAttrs(k, r))
@@ -114,7 +116,9 @@ func (l *Loop) countByStatus() []observability.Sample {
 	}
 	var out []observability.Sample
 	for status, count := range n {
-		out = append(out, observability.Sample{Value: float64(count), Attrs: []attribute.KeyValue{attribute.String("status", status)}})
+		out = append(out, observability.Sample{
+			Value: float64(count), Attrs: []attribute.KeyValue{attribute.String("status", status)},
+		})
 	}
 	return out
 }
@@ -243,7 +247,8 @@ func (l *Loop) commitProgress(ctx context.Context, t *workerSet) {
 			}
 		}
 		for _, part := range splitAdvances(changed) {
-			_, err := l.o.Proposer.Propose(ctx, leader.Header("integrations", l.o.Now()), command.IntegrationsProgress{Integrations: part})
+			_, err := l.o.Proposer.Propose(ctx, leader.Header("integrations", l.o.Now()),
+				command.IntegrationsProgress{Integrations: part})
 			if err == nil {
 				continue
 			}

@@ -73,7 +73,8 @@ func TestLoop_RetriesWithSameBatchID(t *testing.T) {
 		advance(2 * time.Second)
 		stop()
 		before := w.progress("siem").Health
-		if before.Failures < 2 || before.Failures > 4 || before.RetryAt.IsZero() || w.progress("siem").Cursor("n1", "b1") != 0 {
+		if before.Failures < 2 || before.Failures > 4 || before.RetryAt.IsZero() ||
+			w.progress("siem").Cursor("n1", "b1") != 0 {
 			t.Errorf("%+v", before)
 		}
 		w.setResponder(func(string, delivery.Batch) delivery.Outcome { return delivery.Outcome{OK: true} })
@@ -227,7 +228,8 @@ func TestLoop_GapTimeout(t *testing.T) {
 func TestLoop_Filters(t *testing.T) {
 	withFixture(t, []string{"siem"}, func(_ *testing.T, w *fixture) {
 		w.put("siem", false, func(s *fleet.IntegrationSpec) {
-			s.Types, s.Blocked, s.Severity, s.Hosts = []fleet.AttackType{fleet.AttackSQLi}, true, "error", []fleet.HostName{"shop.example.com"}
+			s.Types, s.Blocked, s.Severity, s.Hosts = []fleet.AttackType{fleet.AttackSQLi}, true, "error",
+				[]fleet.HostName{"shop.example.com"}
 		})
 		stop := w.lead()
 		w.store(1, func(e *fleet.Event) { e.Type = fleet.AttackXSS })
@@ -275,7 +277,9 @@ func TestLoop_Replay(t *testing.T) {
 		w.store(1)
 		advance(time.Minute)
 		before := len(w.got("siem"))
-		replay := command.IntegrationReplay{Tenant: "acme", ID: "siem", Replay: fleet.IntegrationReplay{ID: "r1", Since: since, Until: until}}
+		replay := command.IntegrationReplay{
+			Tenant: "acme", ID: "siem", Replay: fleet.IntegrationReplay{ID: "r1", Since: since, Until: until},
+		}
 		if _, err := w.Propose(t.Context(), command.Header{Time: time.Now()}, replay); err != nil {
 			t.Fatal(err)
 		}
@@ -326,7 +330,8 @@ func TestLoop_DeliversEventsMissedInABurst(t *testing.T) {
 		})
 		liveEvents := make(chan fleet.Event, 10)
 		stop := w.runLoop(integrations.New(integrations.Options{
-			State: w.state, Proposer: w, Events: &lossyEvents{Store: w.events, first: liveEvents}, Sealer: w.kek, Send: w.send,
+			State: w.state, Proposer: w, Events: &lossyEvents{Store: w.events, first: liveEvents},
+			Sealer: w.kek, Send: w.send,
 			Telemetry: observability.Discard(), Now: time.Now,
 		}))
 		defer stop()

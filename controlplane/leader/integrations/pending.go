@@ -104,7 +104,8 @@ func (p *pending) take(n int, now time.Time, settled map[boot]uint64) []events.P
 		var first *bootQueue
 		for b, left := range ready {
 			q := p.boots[b]
-			if left > 0 && (first == nil || q.events[0].at < first.events[0].at || q.events[0].at == first.events[0].at && (b.node < next.node || b.node == next.node && b.name < next.name)) {
+			if left > 0 && (first == nil || q.events[0].at < first.events[0].at ||
+				q.events[0].at == first.events[0].at && (b.node < next.node || b.node == next.node && b.name < next.name)) {
 				next, first = b, q
 			}
 		}
@@ -116,7 +117,9 @@ func (p *pending) take(n int, now time.Time, settled map[boot]uint64) []events.P
 		first.markTaken(at.seq)
 		ready[next]--
 		p.n--
-		out = append(out, events.Position{Time: time.Unix(0, at.at).UTC(), ID: fleet.NewEventID(next.node, next.name, at.seq)})
+		out = append(out, events.Position{
+			Time: time.Unix(0, at.at).UTC(), ID: fleet.NewEventID(next.node, next.name, at.seq),
+		})
 	}
 	return out
 }
@@ -167,7 +170,9 @@ func (q *bootQueue) markTaken(seq uint64) {
 func (p *pending) isTaken(id fleet.EventID) bool {
 	node, name, seq, err := fleet.ParseEventID(id)
 	q := p.boots[boot{node, name}]
-	return err != nil || q != nil && seq <= q.through && !slices.ContainsFunc(q.gaps, func(s span) bool { return seq >= s.from && seq <= s.to })
+	return err != nil || q != nil && seq <= q.through && !slices.ContainsFunc(q.gaps, func(s span) bool {
+		return seq >= s.from && seq <= s.to
+	})
 }
 
 // isReplayDone reports whether the replay with the given ID has finished.

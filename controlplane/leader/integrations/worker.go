@@ -74,7 +74,8 @@ type batch struct {
 
 func newWorker(l *Loop, k integrationKey, p fleet.IntegrationProgress, stop context.CancelFunc) *worker {
 	return &worker{
-		l: l, key: k, stop: stop, wake: make(chan struct{}, 1), progress: p, changed: fleet.IntegrationAdvance{ID: k.id, Tenant: k.tenant},
+		l: l, key: k, stop: stop, wake: make(chan struct{}, 1), progress: p,
+		changed: fleet.IntegrationAdvance{ID: k.id, Tenant: k.tenant},
 		pending: newPending(p.Cursors), behind: true, limit: p.Health.RetryBatchSize,
 	}
 }
@@ -150,8 +151,13 @@ func (w *worker) updateProgress(change func(a *fleet.IntegrationAdvance)) {
 // mergeAdvances combines two updates. The size of the result depends on the number of boots, not on the number of
 // deliveries.
 func mergeAdvances(a, b fleet.IntegrationAdvance, now time.Time) fleet.IntegrationAdvance {
-	p := fleet.IntegrationProgress{Sent: a.Sent, Replay: a.Replay, Deliveries: a.Deliveries, Cursors: a.Cursors}.Advance(b, now)
-	return fleet.IntegrationAdvance{ID: b.ID, Tenant: b.Tenant, Sent: p.Sent, Health: p.Health, Replay: p.Replay, Deliveries: p.Deliveries, Cursors: p.Cursors}
+	p := fleet.IntegrationProgress{
+		Sent: a.Sent, Replay: a.Replay, Deliveries: a.Deliveries, Cursors: a.Cursors,
+	}.Advance(b, now)
+	return fleet.IntegrationAdvance{
+		ID: b.ID, Tenant: b.Tenant, Sent: p.Sent, Health: p.Health, Replay: p.Replay, Deliveries: p.Deliveries,
+		Cursors: p.Cursors,
+	}
 }
 
 func (w *worker) currentProgress() fleet.IntegrationProgress {
@@ -165,7 +171,8 @@ func (w *worker) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait, err := w.step(ctx)
 		if err != nil && ctx.Err() == nil {
-			w.l.o.Telemetry.Logger.WarnContext(ctx, "integration worker failed", "tenant", w.key.tenant, "integration", w.key.id, "err", err)
+			w.l.o.Telemetry.Logger.WarnContext(ctx, "integration worker failed", "tenant", w.key.tenant, "integration",
+				w.key.id, "err", err)
 			wait = errorRetry
 		}
 		if wait <= 0 {
@@ -336,7 +343,8 @@ func (b *batch) fill(i fleet.IntegrationRecord, evs []fleet.Event, replay string
 		}
 		b.delivery.Last = later(b.delivery.Last, e.Time)
 	}
-	b.delivery.ID, b.delivery.Events, b.delivery.Replay = batchID(integrationKey{i.Tenant, i.ID}, replay, b.events), len(b.events), replay != ""
+	b.delivery.ID, b.delivery.Events, b.delivery.Replay = batchID(integrationKey{i.Tenant, i.ID}, replay, b.events),
+		len(b.events), replay != ""
 }
 
 // catchUp reads the positions of events that were not offered from the store.
@@ -427,7 +435,8 @@ func result(o delivery.Outcome) string {
 
 // isPayloadRejection reports whether an HTTP status blames the events, so that other events may still be accepted.
 func isPayloadRejection(status int) bool {
-	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge || status == http.StatusUnprocessableEntity
+	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
+		status == http.StatusUnprocessableEntity
 }
 
 // recordFailure records a failed attempt. A rejected batch is bisected until the offending event is found, and that
@@ -456,13 +465,17 @@ func (w *worker) recordFailure(ctx context.Context, out delivery.Outcome, now ti
 		case out.Gone:
 			h.Stopped = &fleet.IntegrationStop{At: now, Reason: out.Reason}
 		case h.Failures >= giveUpAttempts && now.Sub(h.Since) >= giveUpAfter:
-			h.Stopped = &fleet.IntegrationStop{At: now, Reason: "no successful delivery for " + strconv.Itoa(int(now.Sub(h.Since)/time.Hour)) + " hours: " + out.Reason}
+			h.Stopped = &fleet.IntegrationStop{
+				At: now, Reason: "no successful delivery for " + strconv.Itoa(int(now.Sub(h.Since)/time.Hour)) +
+					" hours: " + out.Reason,
+			}
 		}
 		a.Deliveries = []fleet.Delivery{b.delivery}
 	})
 	h := w.currentProgress().Health
 	if h.Stopped != nil {
-		w.l.o.Telemetry.Logger.WarnContext(ctx, "stopped integration until it is updated", "tenant", i.Tenant, "integration", i.ID, "reason", h.Stopped.Reason)
+		w.l.o.Telemetry.Logger.WarnContext(ctx, "stopped integration until it is updated", "tenant", i.Tenant,
+			"integration", i.ID, "reason", h.Stopped.Reason)
 		w.l.Notify(ctx, h.Stopped.Notice(i.Integration))
 	}
 	switch {

@@ -91,10 +91,15 @@ func newEpochCluster(t *testing.T, certificates int) *epochCluster {
 		t.Fatal(err)
 	}
 	s := state.New()
-	c := &epochCluster{t: t, kek: kek, state: s, raft: fsmtest.NewLog(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{}}
+	c := &epochCluster{
+		t: t, kek: kek, state: s, raft: fsmtest.NewLog(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{},
+	}
 	hash, create := make([]byte, fleet.HashBytes), command.Put{Create: true}
 	c.must(
-		command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}},
+		command.ClusterInit{
+			Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"},
+			Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash},
+		},
 		command.TenantPut{Put: create, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}},
 	)
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
@@ -103,9 +108,17 @@ func newEpochCluster(t *testing.T, certificates int) *epochCluster {
 			t.Fatal(err)
 		}
 		c.node[id] = private
-		token := fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: hash}
+		token := fleet.JoinTokenRecord{
+			JoinToken: fleet.JoinToken{
+				ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu",
+				ExpiresAt: time.Now().Add(time.Minute),
+			}, Hash: hash,
+		}
 		addr := netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})
-		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{addr}}, Identity: fleet.NodeIdentity{HPKE: public}})
+		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{
+			Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{addr}},
+			Identity: fleet.NodeIdentity{HPKE: public},
+		})
 	}
 	for i := range certificates {
 		c.issue(fleet.HostName(fmt.Sprintf("h%d.example.com", i)), i)
@@ -123,9 +136,21 @@ func (c *epochCluster) issue(h fleet.HostName, i int) {
 	}
 	id := fleet.OrderID(fmt.Sprintf("o%d", i))
 	c.must(
-		command.HostPut{Put: command.Put{Create: true}, Name: h, Tenant: "acme", Label: fmt.Sprintf("l%d", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}},
-		command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{Order: fleet.Order{ID: id, Host: h, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki"}},
-		command.CertificateCommit{Order: id, Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: h, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
+		command.HostPut{
+			Put: command.Put{Create: true}, Name: h, Tenant: "acme", Label: fmt.Sprintf("l%d", i),
+			Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+		},
+		command.OrderPut{
+			Put: command.Put{Create: true}, Order: fleet.OrderRecord{
+				Order: fleet.Order{ID: id, Host: h, Tenant: "acme", Generation: 1, State: fleet.OrderQueued},
+				Key:   encrypted, SPKI: "spki",
+			},
+		},
+		command.CertificateCommit{
+			Order: id, Certificate: fleet.CertificateRecord{
+				Certificate: fleet.Certificate{Host: h, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"},
+			},
+		},
 	)
 }
 
@@ -133,7 +158,9 @@ func (c *epochCluster) issue(h fleet.HostName, i int) {
 func (c *epochCluster) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	e := &leaderkeys.EpochLoop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
-	h := &manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}
+	h := &manifests.Loop{
+		State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now,
+	}
 	var wg sync.WaitGroup
 	for _, run := range []func(context.Context) error{e.Run, h.Run} {
 		wg.Go(func() {

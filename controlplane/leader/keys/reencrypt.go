@@ -39,13 +39,15 @@ type ReencryptLoop struct {
 func (l *ReencryptLoop) Run(ctx context.Context) error {
 	logged := 0
 	for {
-		ws := l.State.Watch(state.Clusters, state.Certificates, state.Orders, state.Entries, state.OriginCerts, state.Integrations)
+		ws := l.State.Watch(state.Clusters, state.Certificates, state.Orders, state.Entries, state.OriginCerts,
+			state.Integrations)
 		stuck, err := l.reencryptAll(ctx)
 		if err != nil {
 			return err
 		}
 		if stuck.n != logged && stuck.n > 0 {
-			l.Logger.WarnContext(ctx, "failed to re-encrypt secrets: restore their key in kek_file", "secrets", stuck.n, "err", stuck.err)
+			l.Logger.WarnContext(ctx, "failed to re-encrypt secrets: restore their key in kek_file", "secrets", stuck.n,
+				"err", stuck.err)
 		}
 		logged = stuck.n
 		if ws.WatchCtx(ctx) != nil {
@@ -96,23 +98,31 @@ func (l *ReencryptLoop) nextBatch(v *state.View) (b command.SecretsReencrypt, fa
 	}
 	pending := v.NotEncryptedWith(b.KEK)
 	for _, r := range pending.Certificates {
-		if key, ok := reencrypt(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation), "the key of "+string(r.Host)); ok {
-			b.Certificates = append(b.Certificates, command.CertificateReencrypt{Host: r.Host, Generation: r.Generation, Key: key})
+		if key, ok := reencrypt(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation),
+			"the key of "+string(r.Host)); ok {
+			b.Certificates = append(b.Certificates,
+				command.CertificateReencrypt{Host: r.Host, Generation: r.Generation, Key: key})
 		}
 	}
 	for _, o := range pending.Orders {
-		if key, ok := reencrypt(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation), "the key of order "+string(o.ID)); ok {
+		if key, ok := reencrypt(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation),
+			"the key of order "+string(o.ID)); ok {
 			b.Orders = append(b.Orders, command.OrderReencrypt{ID: o.ID, Key: key})
 		}
 	}
 	for _, o := range pending.Origins {
-		if key, ok := reencrypt(o.Key, keyring.OriginKeyAAD(o.OriginCert), "the key of "+string(o.Host)+" for "+o.Origin); ok {
-			b.Origins = append(b.Origins, command.OriginCertReencrypt{Host: o.Host, Origin: o.Origin, Generation: o.Generation, Key: key})
+		if key, ok := reencrypt(o.Key, keyring.OriginKeyAAD(o.OriginCert),
+			"the key of "+string(o.Host)+" for "+o.Origin); ok {
+			b.Origins = append(b.Origins, command.OriginCertReencrypt{
+				Host: o.Host, Origin: o.Origin, Generation: o.Generation, Key: key,
+			})
 		}
 	}
 	for _, i := range pending.Integrations {
-		if secret, ok := reencrypt(i.Secret, keyring.IntegrationAAD(i.Integration), "the secret of integration "+string(i.ID)); ok {
-			b.Integrations = append(b.Integrations, command.IntegrationReencrypt{Tenant: i.Tenant, ID: i.ID, Generation: i.Generation, Secret: secret})
+		if secret, ok := reencrypt(i.Secret, keyring.IntegrationAAD(i.Integration),
+			"the secret of integration "+string(i.ID)); ok {
+			b.Integrations = append(b.Integrations,
+				command.IntegrationReencrypt{Tenant: i.Tenant, ID: i.ID, Generation: i.Generation, Secret: secret})
 		}
 	}
 	for _, e := range pending.Entries {
@@ -129,7 +139,9 @@ func (l *ReencryptLoop) nextBatch(v *state.View) (b command.SecretsReencrypt, fa
 			failed = reencryptFailure{failed.n + 1, fmt.Errorf("encode %s: %w", e.Key, err)}
 			continue
 		}
-		b.Entries = append(b.Entries, command.EntryReencrypt{Key: e.Key, PreviousDigest: fleet.DigestOf(e.Value), Value: value})
+		b.Entries = append(b.Entries, command.EntryReencrypt{
+			Key: e.Key, PreviousDigest: fleet.DigestOf(e.Value), Value: value,
+		})
 	}
 	return b, failed
 }

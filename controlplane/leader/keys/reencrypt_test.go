@@ -79,9 +79,14 @@ func newReencryptCluster(t *testing.T, n int) *reencryptCluster {
 	c.propose(command.ClusterInit{
 		Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example"}, Secrets: c.secrets(c.kek)},
 		Member:  fleet.Member{ID: "m1", API: "127.0.0.1:1"},
-		Token:   fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: bytes.Repeat([]byte("H"), fleet.HashBytes)},
+		Token: fleet.TokenRecord{
+			Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: bytes.Repeat([]byte("H"), fleet.HashBytes),
+		},
 	})
-	c.propose(command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
+	c.propose(command.TenantPut{
+		Put: command.Put{Create: true}, ID: "acme",
+		Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup},
+	})
 	for i := range n {
 		c.host(i)
 	}
@@ -100,7 +105,10 @@ func numberedHost(i int) fleet.HostName { return fleet.HostName(fmt.Sprintf("h%d
 // host adds a host with a pending order.
 func (c *reencryptCluster) host(i int) {
 	c.t.Helper()
-	c.propose(command.HostPut{Put: command.Put{Create: true}, Name: numberedHost(i), Tenant: "acme", Label: fmt.Sprint("l", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
+	c.propose(command.HostPut{
+		Put: command.Put{Create: true}, Name: numberedHost(i), Tenant: "acme", Label: fmt.Sprint("l", i),
+		Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}},
+	})
 	c.order(i, c.kek)
 }
 
@@ -109,7 +117,10 @@ func (c *reencryptCluster) order(i int, sealer keyring.Sealer) {
 	encrypted, err := sealer.Seal([]byte(numberedHost(i)), keyring.CertKeyAAD("acme", numberedHost(i), "spki", 1))
 	c.must(err)
 	c.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: fleet.OrderID(fmt.Sprint("o", i)), Host: numberedHost(i), Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki",
+		Order: fleet.Order{
+			ID: fleet.OrderID(fmt.Sprint("o", i)), Host: numberedHost(i), Tenant: "acme", Generation: 1,
+			State: fleet.OrderQueued,
+		}, Key: encrypted, SPKI: "spki",
 	}})
 }
 
@@ -134,7 +145,9 @@ func (c *reencryptCluster) entry(key string, size int, sealer keyring.Sealer) {
 // originCert adds a client certificate for a host's origin.
 func (c *reencryptCluster) originCert(i int) {
 	c.t.Helper()
-	cert := fleet.OriginCert{Host: numberedHost(i), Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, SPKI: "spki", Chain: "pem"}
+	cert := fleet.OriginCert{
+		Host: numberedHost(i), Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, SPKI: "spki", Chain: "pem",
+	}
 	encrypted, err := c.kek.Seal([]byte(numberedHost(i)), keyring.OriginKeyAAD(cert))
 	c.must(err)
 	c.propose(command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: encrypted}})
@@ -143,7 +156,9 @@ func (c *reencryptCluster) originCert(i int) {
 func (c *reencryptCluster) rotate() {
 	c.t.Helper()
 	names := c.kek.Names()
-	c.propose(command.KEKRotate{From: names[0], To: names[1], Members: []fleet.MemberID{"m1"}, Secrets: c.secrets(c.kek.With(names[1]))})
+	c.propose(command.KEKRotate{
+		From: names[0], To: names[1], Members: []fleet.MemberID{"m1"}, Secrets: c.secrets(c.kek.With(names[1])),
+	})
 }
 
 func (c *reencryptCluster) pending() int {
@@ -155,7 +170,9 @@ func (c *reencryptCluster) pending() int {
 func (c *reencryptCluster) run() (end func() error) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
-	l := &keys.ReencryptLoop{State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now}
+	l := &keys.ReencryptLoop{
+		State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now,
+	}
 	go func() { done <- l.Run(ctx) }()
 	return func() error {
 		cancel()
@@ -224,13 +241,15 @@ func (c *reencryptCluster) checkDecrypts(n int) {
 	v := c.state.Read()
 	seen := 0
 	for r := range v.Certificates() {
-		if plain, err := only.Open(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation)); err != nil || string(plain) != string(r.Host) || r.Key.Key != c.kek.Names()[1] {
+		if plain, err := only.Open(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation)); err != nil ||
+			string(plain) != string(r.Host) || r.Key.Key != c.kek.Names()[1] {
 			c.t.Errorf("certificate of %s: %q %v", r.Host, plain, err)
 		}
 		seen++
 	}
 	for _, r := range v.Orders() {
-		if plain, err := only.Open(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation)); err != nil || string(plain) != string(r.Host) || r.Key.Key != c.kek.Names()[1] {
+		if plain, err := only.Open(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation)); err != nil ||
+			string(plain) != string(r.Host) || r.Key.Key != c.kek.Names()[1] {
 			c.t.Errorf("order of %s: %q %v", r.Host, plain, err)
 		}
 		seen++
@@ -271,7 +290,8 @@ func TestReencrypt_SkipsUndecryptable(t *testing.T) {
 		if err := end(); err != nil {
 			t.Error(err)
 		}
-		if logged := c.log.String(); strings.Count(logged, "failed to re-encrypt secrets") != 1 || !strings.Contains(logged, lost.Names()[0]) {
+		if logged := c.log.String(); strings.Count(logged, "failed to re-encrypt secrets") != 1 ||
+			!strings.Contains(logged, lost.Names()[0]) {
 			t.Errorf("log = %s, want one warning that names the lost key", logged)
 		}
 	})

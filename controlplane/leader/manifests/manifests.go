@@ -57,7 +57,8 @@ const maxInlineBytes = 64 << 10
 
 // Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	l.published, l.trees = map[string]map[fleet.ManifestKind]fleet.Version{}, map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index{}
+	l.published, l.trees = map[string]map[fleet.ManifestKind]fleet.Version{},
+		map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index{}
 	return l.Library.Run(ctx, l.step)
 }
 
@@ -81,12 +82,16 @@ func (l *Loop) step(ctx context.Context) error {
 				canary = "" // no change of this kind is under test
 			}
 			cur, ok := v.Manifest(g.Name, kind)
-			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation || cur.Canary != nil && cur.Canary.Node != canary {
+			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation ||
+				cur.Canary != nil && cur.Canary.Node != canary {
 				cur = fleet.GroupManifest{Version: nextVersion(cur, cluster.Incarnation)}
-				all.Manifests = append(all.Manifests, command.ManifestAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
+				all.Manifests = append(all.Manifests,
+					command.ManifestAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
 			}
 			if canary != "" && (cur.Canary == nil || cur.Canary.Root != canaryRoot) {
-				canaryOnly.Manifests = append(canaryOnly.Manifests, command.CanaryManifestAdvance{Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: canaryRoot})
+				canaryOnly.Manifests = append(canaryOnly.Manifests, command.CanaryManifestAdvance{
+					Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: canaryRoot,
+				})
 			}
 		}
 	}
@@ -146,11 +151,15 @@ func (l *Loop) publishChanged(v *state.View) error {
 			}
 		}
 		if canary != "" {
-			if err := l.send(v, g.Name, canary.ManifestSubject(), canaryOnly, func() ([]fleet.SignedManifest, error) { return l.Library.NodeManifests(v, g.Name, canary) }); err != nil {
+			if err := l.send(v, g.Name, canary.ManifestSubject(), canaryOnly, func() ([]fleet.SignedManifest, error) {
+				return l.Library.NodeManifests(v, g.Name, canary)
+			}); err != nil {
 				return err
 			}
 		}
-		if err := l.send(v, g.Name, g.Name.ManifestSubject(), all, func() ([]fleet.SignedManifest, error) { return l.Library.GroupManifests(v, g.Name) }); err != nil {
+		if err := l.send(v, g.Name, g.Name.ManifestSubject(), all, func() ([]fleet.SignedManifest, error) {
+			return l.Library.GroupManifests(v, g.Name)
+		}); err != nil {
 			return err
 		}
 	}
@@ -158,7 +167,10 @@ func (l *Loop) publishChanged(v *state.View) error {
 }
 
 // send publishes manifests on subject unless these versions were the last sent.
-func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions map[fleet.ManifestKind]fleet.Version, sign func() ([]fleet.SignedManifest, error)) error {
+func (l *Loop) send(
+	v *state.View, g fleet.GroupName, subject string, versions map[fleet.ManifestKind]fleet.Version,
+	sign func() ([]fleet.SignedManifest, error),
+) error {
 	if maps.Equal(l.published[subject], versions) {
 		return nil
 	}
@@ -183,7 +195,9 @@ func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions m
 // inlineBlobs returns the blobs that are new since the group's last publication, or nil if they exceed maxInlineBytes.
 // A small change then reaches the nodes in one message instead of three more round trips. It also returns the trees of
 // the manifests.
-func (l *Loop) inlineBlobs(g fleet.GroupName, signedManifests []fleet.SignedManifest) (blobs [][]byte, trees map[fleet.ManifestKind]*bundle.Index) {
+func (l *Loop) inlineBlobs(
+	g fleet.GroupName, signedManifests []fleet.SignedManifest,
+) (blobs [][]byte, trees map[fleet.ManifestKind]*bundle.Index) {
 	trees = map[fleet.ManifestKind]*bundle.Index{}
 	size := 0
 	for _, signed := range signedManifests {

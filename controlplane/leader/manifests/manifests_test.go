@@ -84,7 +84,9 @@ func (l *library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, fleet.SignedManifest{KeyID: fmt.Sprintf("%s %d/%d", k, version.Incarnation, version.Generation), Manifest: b})
+			out = append(out, fleet.SignedManifest{
+				KeyID: fmt.Sprintf("%s %d/%d", k, version.Incarnation, version.Generation), Manifest: b,
+			})
 		}
 	}
 	return out, nil
@@ -106,7 +108,9 @@ type fixture struct {
 func newFixture(t *testing.T, groups ...fleet.GroupName) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &fixture{t: t, state: s, raft: fsmtest.NewLog(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}}}
+	w := &fixture{
+		t: t, state: s, raft: fsmtest.NewLog(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}},
+	}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	for _, g := range groups {
@@ -167,7 +171,9 @@ func (w *fixture) run(p leader.Proposer) (stop func() error) {
 // change sets roots and wakes the loop.
 func (w *fixture) change(roots map[slot]string) {
 	w.lib.mu.Lock()
-	for _, s := range slices.SortedFunc(maps.Keys(roots), func(a, b slot) int { return strings.Compare(string(a.kind), string(b.kind)) }) {
+	for _, s := range slices.SortedFunc(maps.Keys(roots), func(a, b slot) int {
+		return strings.Compare(string(a.kind), string(b.kind))
+	}) {
 		w.lib.roots[s] = fleet.DigestOf([]byte(roots[s]))
 	}
 	w.lib.mu.Unlock()
@@ -202,14 +208,16 @@ func TestLoop_AdvancesOncePerChange(t *testing.T) {
 		stop := w.run(w)
 		w.want("no content", 0)
 		w.change(map[slot]string{{"a", "config"}: "1", {"a", "certs"}: "1", {"a", "ruleset"}: "1", {"b", "config"}: "1"})
-		w.want("first manifests share one command", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/1", "hd.group.b, config 1/1")
+		w.want("first manifests share one command", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/1",
+			"hd.group.b, config 1/1")
 		w.wake()
 		w.want("no change", 0)
 		w.change(map[slot]string{{"a", "config"}: "2"})
 		w.want("single change", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/2")
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		w.want("older content gets a higher generation", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/3")
-		if h, _ := w.state.Read().Manifest("a", "config"); h.Root != fleet.DigestOf([]byte("1")) || h.Version.Generation != 3 {
+		if h, _ := w.state.Read().Manifest("a", "config"); h.Root != fleet.DigestOf([]byte("1")) ||
+			h.Version.Generation != 3 {
 			t.Errorf("%+v", h)
 		}
 		if err := stop(); err != nil {
@@ -269,7 +277,8 @@ func TestLoop_CanaryManifests(t *testing.T) {
 		setCanary(fleet.RolloutCanary, "n1", "2")
 		w.want("canary starts", 1, "hd.node.n1, ruleset 1/2, config 1/1")
 		w.change(map[slot]string{{"a", "ruleset"}: "3"})
-		w.want("group advances and canary stays ahead", 2, "hd.node.n1, ruleset 1/4, config 1/1", "hd.group.a, ruleset 1/3, config 1/1")
+		w.want("group advances and canary stays ahead", 2, "hd.node.n1, ruleset 1/4, config 1/1",
+			"hd.group.a, ruleset 1/3, config 1/1")
 		setCanary(fleet.RolloutStopped, "n1", "3")
 		w.want("stopped change rolls back with a newer generation", 1, "hd.group.a, ruleset 1/5, config 1/1")
 		if h, _ := w.state.Read().Manifest("a", "ruleset"); h.Root != fleet.DigestOf([]byte("3")) || h.Canary != nil {

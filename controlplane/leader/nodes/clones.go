@@ -72,7 +72,8 @@ func (l *Loop) lockCloned(ctx context.Context, ids []fleet.NodeID) error {
 		_, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()), command.NodeLock{ID: id, Reason: cloneReason})
 		switch {
 		case err == nil:
-			l.o.Logger.ErrorContext(ctx, "locked node: identity is in use on two machines", "node", string(id), "reason", cloneReason)
+			l.o.Logger.ErrorContext(ctx, "locked node: identity is in use on two machines", "node", string(id),
+				"reason", cloneReason)
 		case errors.Is(err, fleet.ErrConflict), errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrDenied):
 			l.o.Logger.WarnContext(ctx, "failed to lock node", "node", string(id), "reason", cloneReason, "err", err)
 		default:

@@ -148,7 +148,8 @@ func (l *Loop) Run(ctx context.Context) error {
 			}
 			cloned = nil
 			for part := range slices.Chunk(cmd.Reports, reportsPerCommand) {
-				if _, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()), command.NodesReport{Reports: part}); err != nil {
+				if _, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()),
+					command.NodesReport{Reports: part}); err != nil {
 					return fmt.Errorf("commit node reports: %w", err)
 				}
 			}
@@ -190,7 +191,8 @@ func omitKnownManifests(v *state.View, cmd command.NodesReport) command.NodesRep
 	for i := range cmd.Reports {
 		r := &cmd.Reports[i]
 		n, _ := v.Node(r.ID)
-		if slices.EqualFunc(n.Observed.Manifests, r.Observed.Manifests, func(a, b fleet.ManifestReport) bool { return a.Kind == b.Kind }) {
+		if slices.EqualFunc(n.Observed.Manifests, r.Observed.Manifests,
+			func(a, b fleet.ManifestReport) bool { return a.Kind == b.Kind }) {
 			r.PartialManifests = true
 			r.Observed.Manifests = slices.DeleteFunc(slices.Clone(r.Observed.Manifests), func(h fleet.ManifestReport) bool {
 				known, _ := n.Observed.Manifest(h.Kind)
@@ -221,7 +223,10 @@ func (l *Loop) timedOut(started time.Time, lastSeen map[fleet.NodeID]time.Time) 
 
 // observe returns the observed state of a node after a report.
 func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.NodeObserved {
-	next := fleet.NodeObserved{State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format, Serving: r.Serving, Supervisor: before.Supervisor}
+	next := fleet.NodeObserved{
+		State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format,
+		Serving: r.Serving, Supervisor: before.Supervisor,
+	}
 	for _, b := range r.Rejected {
 		if b.RequiredFormat > 0 {
 			b.Reason += fmt.Sprintf(": upgrade the node to release %s or later", buildinfo.Version)
@@ -251,7 +256,9 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 }
 
 func observedChanged(a, b fleet.NodeObserved) bool {
-	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Rejected, b.Rejected) || !sameSupervisor(a.Supervisor, b.Supervisor) ||
+	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format ||
+		a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Rejected, b.Rejected) ||
+		!sameSupervisor(a.Supervisor, b.Supervisor) ||
 		!slices.EqualFunc(a.Manifests, b.Manifests, sameManifest)
 }
 

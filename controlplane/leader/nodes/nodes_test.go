@@ -80,7 +80,10 @@ func newCluster(t *testing.T, n int) *cluster {
 	tx := s.Write()
 	for i := range n {
 		tx.PutNode(fleet.Node{
-			ID: fleet.NodeID(fmt.Sprint("n", i)), Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}},
+			ID: fleet.NodeID(fmt.Sprint("n", i)),
+			Spec: fleet.NodeSpec{
+				Group: fleet.DefaultGroup, Region: "eu", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")},
+			},
 			Observed: fleet.NodeObserved{State: fleet.NodeEnrolled, Since: time.Now()},
 		})
 	}
@@ -115,7 +118,10 @@ func (c *cluster) node(id fleet.NodeID) fleet.NodeObserved {
 
 func report(n fleet.NodeID) fleet.Report {
 	return fleet.Report{Node: n, Boot: "b1", Sent: time.Now(), Software: "v1", Serving: true, Manifests: []fleet.ManifestReport{
-		{Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 3}, Root: fleet.DigestOf(nil), AppliedAt: time.Now()},
+		{
+			Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 3},
+			Root: fleet.DigestOf(nil), AppliedAt: time.Now(),
+		},
 	}}
 }
 
@@ -140,14 +146,16 @@ func TestLoop_BatchesReports(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 || c.proposed()[0].at.Sub(start) != 50*time.Millisecond {
+		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 ||
+			c.proposed()[0].at.Sub(start) != 50*time.Millisecond {
 			t.Fatalf("%+v", c.proposed())
 		}
 		if c.proposed()[0].body.Reports[0].ID != "n0" || c.proposed()[0].body.Reports[2].ID != "n2" {
 			t.Error("reports are not sorted by node")
 		}
 		o := c.node("n1")
-		if o.State != fleet.NodeUp || !o.Serving || o.Boot != "b1" || o.Software != "v1" || len(o.Manifests) != 1 || o.ClockSkew != "" {
+		if o.State != fleet.NodeUp || !o.Serving || o.Boot != "b1" || o.Software != "v1" || len(o.Manifests) != 1 ||
+			o.ClockSkew != "" {
 			t.Errorf("%+v", o)
 		}
 		if err := stop(); err != nil {
@@ -198,7 +206,8 @@ func TestLoop_HeartbeatTimeout(t *testing.T) {
 		}
 		beat(l, 4*time.Second, "n0")
 		o := c.node("n1")
-		if o.State != fleet.NodeDown || o.Since.Sub(last) < 15*time.Second || o.Since.Sub(last) > 15*time.Second+250*time.Millisecond {
+		if o.State != fleet.NodeDown || o.Since.Sub(last) < 15*time.Second ||
+			o.Since.Sub(last) > 15*time.Second+250*time.Millisecond {
 			t.Errorf("%s %s after its last heartbeat", o.State, o.Since.Sub(last))
 		}
 		if o.Boot != "b1" || len(o.Manifests) != 1 {
@@ -347,7 +356,9 @@ func TestLoop_LimitsReportSize(t *testing.T) {
 			r := report(fleet.NodeID(fmt.Sprint("n", i)))
 			r.Manifests = nil
 			for _, k := range fleet.ManifestKinds {
-				r.Manifests = append(r.Manifests, fleet.ManifestReport{Kind: k, Root: fleet.Digest(strings.Repeat("r", 4000)), Reason: strings.Repeat("\x01", 4000)})
+				r.Manifests = append(r.Manifests, fleet.ManifestReport{
+					Kind: k, Root: fleet.Digest(strings.Repeat("r", 4000)), Reason: strings.Repeat("\x01", 4000),
+				})
 			}
 			r.Counters = make([]fleet.TenantCounters, 1000)
 			l.Report(r)
@@ -398,7 +409,9 @@ func TestLoop_RejectedBundles(t *testing.T) {
 		c := newCluster(t, 1)
 		l, stop := c.lead()
 		r := report("n0")
-		r.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", RequiredFormat: 2}}
+		r.Rejected = []fleet.BundleRejection{
+			{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", RequiredFormat: 2},
+		}
 		r.Format = 1
 		l.Report(r)
 		time.Sleep(time.Second)
@@ -408,7 +421,8 @@ func TestLoop_RejectedBundles(t *testing.T) {
 		if got := c.node("n0").Format; got != 1 {
 			t.Errorf("node format = %d, want 1", got)
 		}
-		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got, "too new: upgrade the node to release dev or later") {
+		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got,
+			"too new: upgrade the node to release dev or later") {
 			t.Errorf("reason %q does not name the required release", got)
 		}
 		if err := stop(); err != nil {
@@ -425,7 +439,8 @@ func TestLoop_MergesPartialReports(t *testing.T) {
 		send := func(boot string, generation uint64, kinds ...fleet.ManifestKind) {
 			r := fleet.Report{Node: "n0", Boot: boot, Sent: time.Now()}
 			for _, k := range kinds {
-				r.Manifests = append(r.Manifests, fleet.ManifestReport{Kind: k, Version: fleet.Version{Generation: generation}})
+				r.Manifests = append(r.Manifests,
+					fleet.ManifestReport{Kind: k, Version: fleet.Version{Generation: generation}})
 			}
 			l.Report(r)
 		}
@@ -437,7 +452,8 @@ func TestLoop_MergesPartialReports(t *testing.T) {
 				got = append(got, h.Kind, h.Version.Generation)
 			}
 			log := c.proposed()
-			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != manifests || len(last.Observed.Manifests) != logged {
+			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != manifests ||
+				len(last.Observed.Manifests) != logged {
 				t.Errorf("%v after %+v, want %s", got, last, manifests)
 			}
 		}

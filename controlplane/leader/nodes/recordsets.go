@@ -66,14 +66,17 @@ func (l *RecordSetLoop) Run(ctx context.Context) error {
 		if !later.IsZero() && (wake.IsZero() || later.Before(wake)) {
 			wake = later
 		}
-		if !l.wait(ctx, ws.WatchCtx, wake, min(max(recordSetMinInterval, recordSetIdleFactor*l.Now().Sub(start)), recordSetRefreshInterval)) {
+		if !l.wait(ctx, ws.WatchCtx, wake, min(max(recordSetMinInterval, recordSetIdleFactor*l.Now().Sub(start)),
+			recordSetRefreshInterval)) {
 			return nil
 		}
 	}
 }
 
 // wait blocks until the state changes or wake is reached, and then for delay. It returns false if ctx is canceled.
-func (l *RecordSetLoop) wait(ctx context.Context, changed func(context.Context) error, wake time.Time, delay time.Duration) bool {
+func (l *RecordSetLoop) wait(
+	ctx context.Context, changed func(context.Context) error, wake time.Time, delay time.Duration,
+) bool {
 	until, cancel := ctx, context.CancelFunc(func() {})
 	if !wake.IsZero() {
 		until, cancel = context.WithTimeout(ctx, max(wake.Sub(l.Now()), recordSetMinInterval))
@@ -107,7 +110,9 @@ func (l *RecordSetLoop) refresh(w *desiredRecordSets) time.Time {
 		g := groups[h.Tenant]
 		key := fleet.DNSSetKey(g, h.Spec.Regions)
 		if _, ok := w.sets[key]; !ok && len(w.sets) < fleet.MaxDNSSets {
-			w.sets[key] = fleet.DNSSet{Key: key, Group: g, Regions: slices.Compact(slices.Sorted(slices.Values(h.Spec.Regions)))}
+			w.sets[key] = fleet.DNSSet{
+				Key: key, Group: g, Regions: slices.Compact(slices.Sorted(slices.Values(h.Spec.Regions))),
+			}
 		}
 	}
 	return time.Time{}
@@ -176,7 +181,8 @@ func (l *RecordSetLoop) logChanges(ctx context.Context, before, after fleet.DNSS
 	}
 	switch {
 	case before.Frozen == nil && after.Frozen != nil:
-		l.Logger.ErrorContext(ctx, "too many unhealthy nodes; freezing DNS record set", "set", after.Key, "healthy", after.Frozen.Healthy, "expected", after.Frozen.Expected)
+		l.Logger.ErrorContext(ctx, "too many unhealthy nodes; freezing DNS record set", "set", after.Key, "healthy",
+			after.Frozen.Healthy, "expected", after.Frozen.Expected)
 	case before.Frozen != nil && after.Frozen == nil:
 		l.Logger.InfoContext(ctx, "enough nodes recovered; unfreezing DNS record set", "set", after.Key)
 	}

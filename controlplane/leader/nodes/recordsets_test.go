@@ -36,7 +36,10 @@ func (c *recordSetCluster) put(text string) {
 				region = "eu"
 			}
 			n := fleet.Node{ID: fleet.NodeID(id), Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}
-			n.Spec = fleet.NodeSpec{Group: "default", Region: fleet.RegionName(region), Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: status == "cordoned"}
+			n.Spec = fleet.NodeSpec{
+				Group: "default", Region: fleet.RegionName(region),
+				Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: status == "cordoned",
+			}
 			if status == "down" {
 				n.Observed.State = fleet.NodeDown
 			}
@@ -85,7 +88,9 @@ func newRecordSetCluster(t *testing.T) (*recordSetCluster, func() func()) {
 	return c, func() func() {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
-		l := &nodes.RecordSetLoop{State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
+		l := &nodes.RecordSetLoop{
+			State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+		}
 		go func() { done <- l.Run(ctx) }()
 		return func() {
 			cancel()

@@ -33,7 +33,9 @@ func (l *Loop) ReportSupervisor(n fleet.NodeID, h fleet.SupervisorReport) {
 }
 
 // mergeSupervisorReports adds supervisor reports to cmd, keeping at most one report per node.
-func mergeSupervisorReports(v *state.View, cmd command.NodesReport, reports map[fleet.NodeID]fleet.SupervisorReport) command.NodesReport {
+func mergeSupervisorReports(
+	v *state.View, cmd command.NodesReport, reports map[fleet.NodeID]fleet.SupervisorReport,
+) command.NodesReport {
 	for _, id := range slices.Sorted(maps.Keys(reports)) {
 		h := truncateReport(reports[id])
 		if i := slices.IndexFunc(cmd.Reports, func(r command.NodeReport) bool { return r.ID == id }); i >= 0 {

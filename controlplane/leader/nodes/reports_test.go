@@ -28,7 +28,8 @@ func TestUnhealthyOrigins(t *testing.T) {
 			}
 		}
 		check("no reports", 0, 0)
-		send("n1", fleet.EjectedOrigin{Host: "a.example.com", Server: "203.0.113.1:443", Reason: "dial"}, fleet.EjectedOrigin{Host: "b.example.com", Server: "203.0.113.1:443", Reason: "dial"})
+		send("n1", fleet.EjectedOrigin{Host: "a.example.com", Server: "203.0.113.1:443", Reason: "dial"},
+			fleet.EjectedOrigin{Host: "b.example.com", Server: "203.0.113.1:443", Reason: "dial"})
 		send("n2")
 		check("unhealthy on one of two nodes", 2, 1)
 		send("n1", make([]fleet.EjectedOrigin, fleet.MaxEjectedOrigins+1)...)
@@ -79,7 +80,9 @@ func withHosts(t *testing.T) *cluster {
 	} {
 		tx.PutHost(h)
 	}
-	tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "certified.example.com", Tenant: "acme", Generation: 1}})
+	tx.PutCertificate(fleet.CertificateRecord{
+		Certificate: fleet.Certificate{Host: "certified.example.com", Tenant: "acme", Generation: 1},
+	})
 	tx.Commit()
 	return c
 }
@@ -99,7 +102,10 @@ func TestReport_TriggersDNSRecheck(t *testing.T) {
 		if got := send("n0"); got != nil {
 			t.Errorf("no traffic: rechecked %q", got)
 		}
-		all := []fleet.HostName{"new.example.com", "*.new.example.com", "certified.example.com", "deleting.example.com", "far.example.com", "nobody.example.com"}
+		all := []fleet.HostName{
+			"new.example.com", "*.new.example.com", "certified.example.com", "deleting.example.com", "far.example.com",
+			"nobody.example.com",
+		}
 		if got, want := send("n0", all...), all[:2]; !slices.Equal(got, want) {
 			t.Errorf("rechecked %q, want %q", got, want)
 		}

@@ -94,7 +94,9 @@ func (u *uninspected) sweep(now time.Time) {
 	}
 	u.swept = now
 	for key, h := range u.hosts {
-		maps.DeleteFunc(h.totals, func(_ totalKey, t fleet.Uninspected) bool { return now.Sub(t.Last) > uninspectedRetention })
+		maps.DeleteFunc(h.totals, func(_ totalKey, t fleet.Uninspected) bool {
+			return now.Sub(t.Last) > uninspectedRetention
+		})
 		if len(h.totals) == 0 && now.Sub(h.notified) >= noticeInterval {
 			delete(u.hosts, key)
 		}

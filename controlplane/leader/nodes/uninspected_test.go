@@ -112,7 +112,8 @@ func TestUninspected_NotifiesAtMostHourly(t *testing.T) {
 			time.Sleep(step.wait)
 			synctest.Wait()
 			if step.want != "" {
-				if e := <-notices; e.Tenant != overloaded.Tenant || e.Host != overloaded.Name || !strings.Contains(e.Rules[0].Message, step.want) {
+				if e := <-notices; e.Tenant != overloaded.Tenant || e.Host != overloaded.Name ||
+					!strings.Contains(e.Rules[0].Message, step.want) {
 					t.Errorf("%s: got %+v, want a notice about %s with %q", step.name, e, overloaded.Name, step.want)
 				}
 			}

@@ -69,14 +69,19 @@ type CanaryLoop struct {
 
 // NewCanaryLoop returns a CanaryLoop and registers its metrics.
 func NewCanaryLoop(o CanaryOptions) *CanaryLoop {
-	l := &CanaryLoop{o: o, reports: make(chan fleet.Report, canaryQueueSize), steps: o.Telemetry.Counter("edgefleet_tenant_rollout_steps_total")}
+	l := &CanaryLoop{
+		o: o, reports: make(chan fleet.Report, canaryQueueSize),
+		steps: o.Telemetry.Counter("edgefleet_tenant_rollout_steps_total"),
+	}
 	o.Telemetry.Gauge("edgefleet_tenant_rollouts", l.countRollouts)
 	return l
 }
 
 // countRollouts counts the tenant rollouts by state.
 func (l *CanaryLoop) countRollouts() []observability.Sample {
-	count := map[string]float64{string(fleet.RolloutWaiting): 0, string(fleet.RolloutCanary): 0, string(fleet.RolloutStopped): 0, "quarantined": 0}
+	count := map[string]float64{
+		string(fleet.RolloutWaiting): 0, string(fleet.RolloutCanary): 0, string(fleet.RolloutStopped): 0, "quarantined": 0,
+	}
 	for _, r := range l.o.State.Read().TenantRollouts() {
 		if r.Quarantine != nil {
 			count["quarantined"]++
@@ -115,7 +120,9 @@ func (l *CanaryLoop) isCanary(id fleet.NodeID) bool {
 
 // Run runs the loop until ctx is canceled or a proposal fails.
 func (l *CanaryLoop) Run(ctx context.Context) error {
-	obs := &canaryObserver{library: l.o.Library, watches: map[fleet.TenantID]*changeWatch{}, nodes: map[fleet.NodeID]*canaryHistory{}}
+	obs := &canaryObserver{
+		library: l.o.Library, watches: map[fleet.TenantID]*changeWatch{}, nodes: map[fleet.NodeID]*canaryHistory{},
+	}
 	for ctx.Err() == nil {
 		changed := l.o.State.Watch(state.TenantRollouts, state.CanaryPolicies, state.Groups)
 		wait, err := l.step(ctx, obs)
@@ -167,13 +174,17 @@ func (l *CanaryLoop) step(ctx context.Context, obs *canaryObserver) (time.Durati
 			continue
 		}
 		steps, remaining := rollout.Group{
-			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Evidence: obs.evidence(),
-			Policy: v.Updates(g.Name).Policy, RequiredFormats: requiredFormats(v, g.Name, changes[g.Name]), Release: buildinfo.Version,
+			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name],
+			Evidence: obs.evidence(),
+			Policy:   v.Updates(g.Name).Policy, RequiredFormats: requiredFormats(v, g.Name, changes[g.Name]),
+			Release: buildinfo.Version,
 		}.Advance(now)
 		if err := l.advance(ctx, steps); err != nil {
 			return 0, err
 		}
-		if slices.ContainsFunc(changes[g.Name], func(r fleet.TenantRollout) bool { return r.Quarantine == nil && r.State != fleet.RolloutStopped }) {
+		if slices.ContainsFunc(changes[g.Name], func(r fleet.TenantRollout) bool {
+			return r.Quarantine == nil && r.State != fleet.RolloutStopped
+		}) {
 			wait = min(wait, max(remaining, canaryMinInterval), canaryPollInterval)
 			if policy.Node != "" && obs.needsReport(v, policy, changes[g.Name], now) {
 				l.o.RequestReport(policy.Node)
@@ -213,7 +224,8 @@ func (l *CanaryLoop) createDefaultPolicy(ctx context.Context, g fleet.GroupName)
 
 func (l *CanaryLoop) advance(ctx context.Context, steps []fleet.RolloutStep) error {
 	for part := range slices.Chunk(steps, canaryStepsPerCommand) {
-		if _, err := l.o.Proposer.Propose(ctx, leader.Header("canary", l.o.Now()), command.RolloutsAdvance{Steps: part}); err != nil {
+		if _, err := l.o.Proposer.Propose(ctx, leader.Header("canary", l.o.Now()),
+			command.RolloutsAdvance{Steps: part}); err != nil {
 			return fmt.Errorf("advance tenant rollouts: %w", err)
 		}
 		for _, s := range part {
@@ -222,7 +234,8 @@ func (l *CanaryLoop) advance(ctx context.Context, steps []fleet.RolloutStep) err
 			if s.Reason != "" {
 				level = slog.LevelWarn
 			}
-			l.o.Telemetry.Logger.Log(ctx, level, "tenant rollout advanced", "tenant", s.Tenant, "from", string(s.From), "to", string(s.To), "node", s.Node, "reason", s.Reason)
+			l.o.Telemetry.Logger.Log(ctx, level, "tenant rollout advanced", "tenant", s.Tenant, "from", string(s.From),
+				"to", string(s.To), "node", s.Node, "reason", s.Reason)
 		}
 	}
 	return nil
@@ -272,7 +285,10 @@ type canaryHistory struct {
 // add records the counters of a report. They are running totals and may cover only a subset of the tenants.
 func (h *canaryHistory) add(r fleet.Report, now time.Time) {
 	if h.run.boot != r.Boot || h.current == nil {
-		*h = canaryHistory{run: workerRunOf(r), requestedAt: h.requestedAt, current: map[fleet.TenantID]fleet.TenantCounters{}, rotatedAt: now}
+		*h = canaryHistory{
+			run: workerRunOf(r), requestedAt: h.requestedAt, current: map[fleet.TenantID]fleet.TenantCounters{},
+			rotatedAt: now,
+		}
 	}
 	h.manifests = r.Manifests
 	if now.Sub(h.rotatedAt) >= baselineWindow {
@@ -288,7 +304,8 @@ func (h *canaryHistory) add(r fleet.Report, now time.Time) {
 // active tenants. Tenants without traffic appear in no report and count as covered.
 func (h *canaryHistory) covers(r fleet.Report, t fleet.TenantID) bool {
 	_, counted := h.current[t]
-	return !counted || len(r.Counters) < fleet.MaxCounters || slices.ContainsFunc(r.Counters, func(c fleet.TenantCounters) bool { return c.Tenant == t })
+	return !counted || len(r.Counters) < fleet.MaxCounters ||
+		slices.ContainsFunc(r.Counters, func(c fleet.TenantCounters) bool { return c.Tenant == t })
 }
 
 // observe updates the evidence from a canary's report.
@@ -406,7 +423,8 @@ func (o *canaryObserver) evidence() map[fleet.TenantID]rollout.Evidence {
 // prune deletes the watches of changes that are no longer on a canary.
 func (o *canaryObserver) prune(v *state.View) {
 	for t, w := range o.watches {
-		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Canary == nil || r.Canary.Revision != w.revision || r.Node != w.node {
+		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Canary == nil ||
+			r.Canary.Revision != w.revision || r.Node != w.node {
 			delete(o.watches, t)
 		}
 	}

@@ -36,16 +36,25 @@ type canaryCluster struct {
 func newCanaryCluster(t *testing.T) *canaryCluster {
 	t.Helper()
 	s := state.New()
-	c := &canaryCluster{t: t, state: s, Log: fsmtest.NewLog(s), trees: map[fleet.Digest][]byte{}, node: fleet.Report{Node: "n1", Boot: "b1", Serving: true}}
+	c := &canaryCluster{
+		t: t, state: s, Log: fsmtest.NewLog(s), trees: map[fleet.Digest][]byte{},
+		node: fleet.Report{Node: "n1", Boot: "b1", Serving: true},
+	}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutGroup(fleet.Group{Name: fleet.DefaultGroup})
 	for _, id := range []fleet.NodeID{"n1", "n2"} {
-		tx.PutNode(fleet.Node{ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Boot: "b1"}})
+		tx.PutNode(fleet.Node{
+			ID: id, Spec: fleet.NodeSpec{
+				Group: fleet.DefaultGroup, Region: "eu", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")},
+			}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Boot: "b1"},
+		})
 	}
 	for _, id := range []fleet.TenantID{"acme", "beta"} {
 		tx.PutTenant(fleet.Tenant{ID: id, Spec: fleet.TenantSpec{Group: fleet.DefaultGroup}})
-		tx.PutHost(fleet.Host{Name: fleet.HostName(id + ".example.com"), Tenant: id, Observed: fleet.HostObserved{Phase: fleet.PhaseActive}})
+		tx.PutHost(fleet.Host{
+			Name: fleet.HostName(id + ".example.com"), Tenant: id, Observed: fleet.HostObserved{Phase: fleet.PhaseActive},
+		})
 	}
 	tx.Commit()
 	return c
@@ -63,7 +72,9 @@ func (c *canaryCluster) bundleOf(t fleet.TenantID) []byte {
 	return fmt.Append(nil, t, rules)
 }
 
-func (c *canaryCluster) CanaryDigest(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
+func (c *canaryCluster) CanaryDigest(
+	_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64,
+) (fleet.Digest, bool) {
 	return fleet.DigestOf(c.bundleOf(t)), true
 }
 
@@ -88,13 +99,18 @@ func (c *canaryCluster) requestReport(n fleet.NodeID) {
 	c.mu.Lock()
 	maps.Copy(c.trees, tree.Blobs)
 	r := c.node
-	r.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestRuleset, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}}
+	r.Manifests = []fleet.ManifestReport{
+		{Kind: fleet.ManifestRuleset, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root},
+	}
 	c.mu.Unlock()
 	c.loop.Report(r)
 }
 
 func (c *canaryCluster) run() (stop func() error) {
-	c.loop = rollouts.NewCanaryLoop(rollouts.CanaryOptions{State: c.state, Proposer: c, Library: c, RequestReport: c.requestReport, Telemetry: observability.Discard(), Now: time.Now})
+	c.loop = rollouts.NewCanaryLoop(rollouts.CanaryOptions{
+		State: c.state, Proposer: c, Library: c, RequestReport: c.requestReport, Telemetry: observability.Discard(),
+		Now: time.Now,
+	})
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.loop.Run(ctx) }()
@@ -108,7 +124,10 @@ func (c *canaryCluster) run() (stop func() error) {
 // addRule adds a rule for a tenant.
 func (c *canaryCluster) addRule(t fleet.TenantID, id fleet.RuleID) {
 	c.t.Helper()
-	b := command.RulePut{Put: command.Put{Create: true}, ID: id, Tenant: t, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackVPatch}}
+	b := command.RulePut{
+		Put: command.Put{Create: true}, ID: id, Tenant: t,
+		Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackVPatch},
+	}
 	if _, err := c.Propose(c.t.Context(), command.Header{Time: time.Now()}, b); err != nil {
 		c.t.Fatal(err)
 	}
@@ -139,7 +158,9 @@ func TestCanary_PromotesAndIsolatesTenants(t *testing.T) {
 		c.addRule("beta", "r3")
 		c.wantAfter(100*time.Millisecond, "acme canary, beta canary")
 		c.mu.Lock()
-		c.node.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "another bundle's"}}
+		c.node.Rejected = []fleet.BundleRejection{
+			{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "another bundle's"},
+		}
 		c.mu.Unlock()
 		c.wantAfter(time.Second, "acme canary, beta canary")
 		rejected := fleet.DigestOf(c.bundleOf("acme"))
@@ -176,9 +197,15 @@ func TestCanary_StopsOnFailures(t *testing.T) {
 		change func(*fleet.Report)
 		want   string
 	}{
-		"panic":  {func(r *fleet.Report) { r.Counters[0].Panics++ }, "acme stopped 1 requests panicked on node n1 while it ran the change"},
-		"errors": {func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 }, "acme stopped 10 of 10 requests failed on node n1 since the change (baseline 0 %)"},
-		"crash":  {func(r *fleet.Report) { r.Boot = "b2" }, "acme canary"},
+		"panic": {
+			func(r *fleet.Report) { r.Counters[0].Panics++ },
+			"acme stopped 1 requests panicked on node n1 while it ran the change",
+		},
+		"errors": {
+			func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 },
+			"acme stopped 10 of 10 requests failed on node n1 since the change (baseline 0 %)",
+		},
+		"crash": {func(r *fleet.Report) { r.Boot = "b2" }, "acme canary"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -211,11 +238,14 @@ func TestCanary_StopsLockout(t *testing.T) {
 		c.addRule("acme", "r1")
 		c.wantAfter(time.Second, "acme canary")
 		c.mu.Lock()
-		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 120, Blocked: 20, LockedOutHost: "acme.example.com", LockedOutClients: 9}}
+		c.node.Counters = []fleet.TenantCounters{
+			{Tenant: "acme", Requests: 120, Blocked: 20, LockedOutHost: "acme.example.com", LockedOutClients: 9},
+		}
 		c.mu.Unlock()
 		c.wantAfter(4*time.Second, "acme canary") // although the bake has ended
-		c.wantAfter(6*time.Second, "acme stopped no client can reach acme.example.com anymore: node n1 blocked previously clean requests from 9 clients. "+
-			"If this is intended, first detect them (fleetctl detector add . --type custom --experimental), then block them once every node has that rule")
+		c.wantAfter(6*time.Second,
+			"acme stopped no client can reach acme.example.com anymore: node n1 blocked previously clean requests from 9 clients. "+
+				"If this is intended, first detect them (fleetctl detector add . --type custom --experimental), then block them once every node has that rule")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -229,12 +259,16 @@ func TestCanary_WaitsForBundleFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCanaryCluster(t)
 		stop := c.run()
-		b := command.RulePut{Put: command.Put{Create: true}, ID: "r1", Tenant: "acme", Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Pattern: "x"}}
+		b := command.RulePut{
+			Put: command.Put{Create: true}, ID: "r1", Tenant: "acme",
+			Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Pattern: "x"},
+		}
 		if _, err := c.Propose(t.Context(), command.Header{Time: time.Now()}, b); err != nil {
 			t.Fatal(err)
 		}
 		c.addRule("beta", "r2")
-		c.wantAfter(time.Second, "acme waiting it uses settings that the nodes do not support: upgrade them to release dev or later, beta canary")
+		c.wantAfter(time.Second,
+			"acme waiting it uses settings that the nodes do not support: upgrade them to release dev or later, beta canary")
 		for _, n := range c.state.Read().Nodes() {
 			n.Observed.Format = fleet.BundleFormat
 			tx := c.state.Write()

@@ -19,7 +19,12 @@ func (c *cluster) followSwitches(effect func(*fakeNode)) {
 	c.worker = func(h *fakeNode) {
 		r := c.switches()
 		b := r.SwitchBundle()
-		h.report.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: r.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
+		h.report.Manifests = []fleet.ManifestReport{
+			{
+				Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: r.Revision + 1},
+				Root: fleet.DigestOf(b.Encode()),
+			},
+		}
 		if h.rules = slices.Contains(b.For(h.report.Node), fleet.BundleSwitch{Type: fleet.KillEngine}); !h.rules {
 			h.metrics.Blocked += 50
 			return
@@ -139,7 +144,8 @@ func TestKillSwitch_ChangedDuringRollout(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			change(c)
 			c.wantSpread(want, fleet.NodeRolloutSucceeded)
-			if got, desired := c.switches().SwitchBundle().On, c.state.Read().Switches(fleet.DefaultGroup); !slices.Equal(got, desired) {
+			if got, desired := c.switches().SwitchBundle().On,
+				c.state.Read().Switches(fleet.DefaultGroup); !slices.Equal(got, desired) {
 				t.Errorf("nodes have %v, want %v", got, desired)
 			}
 		})

@@ -39,7 +39,9 @@ type ReleaseLoop struct {
 
 // Run runs the loop until ctx is canceled or a proposal fails.
 func (l *ReleaseLoop) Run(ctx context.Context) error {
-	return leader.Reconcile(ctx, releasePollInterval, func() func(context.Context) error { return l.State.Watch(state.NodeReleases).WatchCtx }, l.step)
+	return leader.Reconcile(ctx, releasePollInterval, func() func(context.Context) error {
+		return l.State.Watch(state.NodeReleases).WatchCtx
+	}, l.step)
 }
 
 // step updates the published releases and returns the time until the next pass.
@@ -52,20 +54,23 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 	if p.Online.NeedsRenewal(l.Now()) {
 		online, err := l.Sign(p)
 		if err != nil {
-			l.Logger.WarnContext(ctx, "failed to sign online release metadata; nodes will reject new releases when it expires", "err", err)
+			l.Logger.WarnContext(ctx,
+				"failed to sign online release metadata; nodes will reject new releases when it expires", "err", err)
 			wait = releaseRetryInterval
 		} else {
 			next.Online, changed = online, true
 		}
 	}
 	next.Available, next.Rules = l.availability(ctx, p)
-	if len(next.Available) < len(p.Repository.Descriptors) || slices.ContainsFunc(next.Rules, func(r fleet.PublishedRules) bool { return !r.Available }) {
+	if len(next.Available) < len(p.Repository.Descriptors) ||
+		slices.ContainsFunc(next.Rules, func(r fleet.PublishedRules) bool { return !r.Available }) {
 		wait = releasePollInterval
 	}
 	if !changed && slices.Equal(next.Available, p.Available) && slices.Equal(next.Rules, p.Rules) {
 		return wait, nil
 	}
-	_, err := l.Proposer.Propose(ctx, leader.Header("releases", l.Now()), command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
+	_, err := l.Proposer.Propose(ctx, leader.Header("releases", l.Now()),
+		command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
 	if errors.Is(err, fleet.ErrChanged) || errors.Is(err, fleet.ErrConflict) {
 		return releaseRetryInterval, nil // a concurrent change, which wakes the loop, or a member that is too old
 	}
@@ -77,7 +82,9 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 
 // availability returns the binary releases whose files are stored on a majority of the voters, and the managed rules
 // with their status updated likewise. If too many voters are unreachable to decide, a release keeps its previous status.
-func (l *ReleaseLoop) availability(ctx context.Context, p release.Published) (binaries []string, rules []fleet.PublishedRules) {
+func (l *ReleaseLoop) availability(
+	ctx context.Context, p release.Published,
+) (binaries []string, rules []fleet.PublishedRules) {
 	has, voters := l.Inventory(ctx)
 	isAvailable := func(before bool, files ...fleet.Content) bool {
 		replicas := 0

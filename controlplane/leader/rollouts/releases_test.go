@@ -43,9 +43,15 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 		pub, _ := key.Public().(ed25519.PublicKey)
 		year := time.Now().AddDate(1, 0, 0)
-		r, err := release.NewRepository(release.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
+		r, err := release.NewRepository(release.Roles{
+			Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub},
+		}, year)
 		if err == nil {
-			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
+			r, err = r.Add(fleet.NodeRelease{
+				Version: "1.0.0", Binaries: map[string]fleet.Binaries{
+					"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}},
+				},
+			}, year)
 		}
 		if err == nil {
 			r, err = r.AddRules("1.0.0", []byte("rules"), year)
@@ -113,7 +119,8 @@ func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 		signingFails.Store(false)
 		time.Sleep(2 * time.Hour)
 		p, _ := s.Read().NodeReleases()
-		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(release.OnlineLifetime)); remaining < release.RenewAfter {
+		if remaining := time.Until(time.Unix(p.Online.Version,
+			0).Add(release.OnlineLifetime)); remaining < release.RenewAfter {
 			t.Errorf("metadata expires in %s, want it renewed", remaining)
 		}
 		if n := s.n.Load(); n != 5 {

@@ -123,7 +123,8 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, leaderSince time
 		if !changed {
 			return nil
 		}
-		_, err := l.Proposer.Propose(ctx, leader.Header("rollouts", l.Now()), command.NodeRolloutAdvance{ID: id, IfRevision: r.Revision, Change: c})
+		_, err := l.Proposer.Propose(ctx, leader.Header("rollouts", l.Now()),
+			command.NodeRolloutAdvance{ID: id, IfRevision: r.Revision, Change: c})
 		if errors.Is(err, fleet.ErrChanged) || errors.Is(err, fleet.ErrConflict) || errors.Is(err, fleet.ErrDenied) {
 			l.Logger.DebugContext(ctx, "rollout changed concurrently", "rollout", id, "err", err)
 			return nil // the next pass sees the operator's change
@@ -133,9 +134,12 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, leaderSince time
 		}
 		next, _ := l.State.Read().NodeRollout(id)
 		if next.State != r.State {
-			l.Logger.InfoContext(ctx, "rollout advanced", "rollout", id, "release", next.To.Version, "from", r.State, "to", next.State, "cause", next.Cause, "detail", next.Detail)
+			l.Logger.InfoContext(ctx, "rollout advanced", "rollout", id, "release", next.To.Version, "from", r.State,
+				"to", next.State, "cause", next.Cause, "detail", next.Detail)
 		}
-		if err := l.publishAssignments(next, func(t fleet.NodeUpdate) bool { return t.Assignment.Generation == next.Revision }); err != nil {
+		if err := l.publishAssignments(next, func(t fleet.NodeUpdate) bool {
+			return t.Assignment.Generation == next.Revision
+		}); err != nil {
 			return err
 		}
 	}
@@ -154,7 +158,9 @@ func (l *Loop) publishAssignments(r fleet.NodeRollout, match func(fleet.NodeUpda
 		if err != nil {
 			return err
 		}
-		data, err := json.Marshal(fleet.ManifestSet{Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Assignment: &signed})
+		data, err := json.Marshal(fleet.ManifestSet{
+			Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Assignment: &signed,
+		})
 		if err != nil {
 			return fmt.Errorf("encode assignment of node %s: %w", t.Node, err)
 		}
@@ -170,7 +176,8 @@ func (l *Loop) syncKillSwitches(ctx context.Context) error {
 		if k.ExpiresAt.After(h.Time) {
 			continue
 		}
-		if _, err := l.Proposer.Propose(ctx, h, command.KillSwitchDelete{ID: k.ID}); err != nil && !errors.Is(err, fleet.ErrNotFound) {
+		if _, err := l.Proposer.Propose(ctx, h, command.KillSwitchDelete{ID: k.ID}); err != nil && !errors.Is(err,
+			fleet.ErrNotFound) {
 			return fmt.Errorf("delete expired kill switch %s: %w", k.ID, err)
 		}
 	}

@@ -60,7 +60,9 @@ func now() time.Time { return time.Now().UTC() }
 func newCluster(t *testing.T, size int) *cluster {
 	t.Helper()
 	s := state.New()
-	c := &cluster{t: t, state: s, Log: fsmtest.NewLog(s), policy: fleet.DefaultRolloutPolicy(), fakeNodes: map[fleet.NodeID]*fakeNode{}}
+	c := &cluster{
+		t: t, state: s, Log: fsmtest.NewLog(s), policy: fleet.DefaultRolloutPolicy(), fakeNodes: map[fleet.NodeID]*fakeNode{},
+	}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutMember(fleet.Member{ID: "m1", Format: command.Format})
@@ -68,8 +70,13 @@ func newCluster(t *testing.T, size int) *cluster {
 	for i := range size {
 		id := fleet.NodeID(fmt.Sprint("n", i+1))
 		report := &fleet.SupervisorReport{Version: "1", Platform: "linux/amd64", Release: older.Version}
-		c.fakeNodes[id] = &fakeNode{report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Supervisor: report}}
-		tx.PutNode(fleet.Node{ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu"}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: report}})
+		c.fakeNodes[id] = &fakeNode{
+			report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Supervisor: report},
+		}
+		tx.PutNode(fleet.Node{
+			ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu"},
+			Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: report},
+		})
 	}
 	tx.Commit()
 	for i := range c.members {
@@ -125,7 +132,8 @@ func (c *cluster) simulate(ctx context.Context, bad bool) {
 		var reports []fleet.Report
 		for _, h := range c.fakeNodes {
 			if c.failing {
-				h.metrics.Errors, h.metrics.InternalErrors, h.metrics.Faults = h.metrics.Errors+5, h.metrics.InternalErrors+5, h.metrics.Faults+5
+				h.metrics.Errors, h.metrics.InternalErrors, h.metrics.Faults = h.metrics.Errors+5,
+					h.metrics.InternalErrors+5, h.metrics.Faults+5
 			}
 			if c.worker != nil {
 				c.worker(h)
@@ -175,10 +183,15 @@ func (c *cluster) start(by fleet.Party) {
 	policy := c.policy
 	p := rollout.Request{
 		Group: g, Nodes: v.Nodes(), Policy: policy, Seed: "s", Owner: by,
-		Release: fleet.NodeRelease{Version: newer.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}},
+		Release: fleet.NodeRelease{
+			Version: newer.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}},
+		},
 	}.Plan()
 	policy.Waves = p.Waves
-	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, NodeUpdates: p.NodeUpdates}})
+	_, err := c.Propose(c.t.Context(),
+		command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{
+			Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, NodeUpdates: p.NodeUpdates},
+		})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -327,7 +340,8 @@ func TestRollout_RollsBackBadRelease(t *testing.T) {
 		r := c.await(fleet.NodeRolloutRolledBack, time.Hour)
 		time.Sleep(time.Minute)
 		depose()
-		if got := c.state.Read().Incidents(); len(got) != 1 || got[0].Rollout != r.ID || !strings.Contains(got[0].History[0].Reason, string(fleet.CauseGateFailed)) {
+		if got := c.state.Read().Incidents(); len(got) != 1 || got[0].Rollout != r.ID ||
+			!strings.Contains(got[0].History[0].Reason, string(fleet.CauseGateFailed)) {
 			t.Errorf("incidents: %+v", got)
 		}
 		if r.Cause != fleet.CauseGateFailed || c.releases()[older.Version] != 3 {

@@ -16,7 +16,9 @@ const rulesVersion = "1.0.0"
 
 func (c *cluster) must(b command.Body) {
 	c.t.Helper()
-	if _, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: fleet.Vendor}, Reason: "test"}, b); err != nil {
+	if _, err := c.Propose(c.t.Context(), command.Header{
+		Time: now(), Actor: fleet.Actor{Party: fleet.Vendor}, Reason: "test",
+	}, b); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -30,7 +32,12 @@ func (c *cluster) startRules(effect func(*fakeNode)) {
 		v := c.state.Read()
 		g, _ := v.Group(fleet.DefaultGroup)
 		b, _ := v.ManagedBundle(g)
-		h.report.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: g.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
+		h.report.Manifests = []fleet.ManifestReport{
+			{
+				Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: g.Revision + 1},
+				Root: fleet.DigestOf(b.Encode()),
+			},
+		}
 		h.metrics.Detected += 5
 		if h.rules = b.For(h.report.Node) != nil; h.rules {
 			effect(h)
@@ -41,13 +48,23 @@ func (c *cluster) startRules(effect func(*fakeNode)) {
 	time.Sleep(time.Hour) // earlier traffic must not dilute the effect of the rules
 	published, _ := c.state.Read().NodeReleases()
 	published.ID = release.PublishedID
-	published.Rules = []fleet.PublishedRules{{RulesRelease: fleet.RulesRelease{Version: rulesVersion, Content: fleet.Content{Digest: fleet.DigestOf([]byte("rules")), Size: 5}}}}
+	published.Rules = []fleet.PublishedRules{
+		{
+			RulesRelease: fleet.RulesRelease{
+				Version: rulesVersion, Content: fleet.Content{Digest: fleet.DigestOf([]byte("rules")), Size: 5},
+			},
+		},
+	}
 	c.must(command.NodeReleasesPut{IfRevision: published.Revision, Published: published})
 	v, policy := c.state.Read(), c.policy
 	g, _ := v.Group(fleet.DefaultGroup)
 	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rulesVersion}.Plan()
 	policy.Waves = p.Waves
-	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rulesVersion), Policy: policy, NodeUpdates: p.NodeUpdates}})
+	c.must(command.NodeRolloutStart{
+		Rollout: fleet.NodeRollout{
+			ID: "ro1", Group: g.Name, To: v.ListedRuleset(rulesVersion), Policy: policy, NodeUpdates: p.NodeUpdates,
+		},
+	})
 }
 
 // compileOnce is the effect of good rules: a one-time CPU cost.
@@ -100,7 +117,8 @@ func TestRuleset_WavesAndRollback(t *testing.T) {
 		c.wantRules(3, 3)
 		r := c.await(fleet.NodeRolloutSucceeded, time.Hour)
 		c.wantRules(6, 6)
-		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rulesVersion}) || r.Verdicts[0].SelfBaseline {
+		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rulesVersion}) ||
+			r.Verdicts[0].SelfBaseline {
 			t.Errorf("group has %+v after %+v", g.Rules(), r.Verdicts)
 		}
 		c.applyAction(rollout.ActionRollback)
@@ -161,7 +179,9 @@ func TestRuleset_Superseded(t *testing.T) {
 		defer lead(0)()
 		c.startRules(compileOnce)
 		time.Sleep(time.Minute)
-		c.must(command.NodeRolloutStart{Supersede: true, Rollout: fleet.NodeRollout{ID: "ro2", Group: fleet.DefaultGroup, To: newer}})
+		c.must(command.NodeRolloutStart{
+			Supersede: true, Rollout: fleet.NodeRollout{ID: "ro2", Group: fleet.DefaultGroup, To: newer},
+		})
 		time.Sleep(time.Minute)
 		c.wantRules(0, 1)
 	})

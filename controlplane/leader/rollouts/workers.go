@@ -61,7 +61,10 @@ func (w *workerTracker) record(r fleet.Report, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	before, known := w.byNode[r.Node]
-	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, samples: before.samples, committed: before.committed, restarted: before.restarted}
+	next := worker{
+		at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last,
+		samples: before.samples, committed: before.committed, restarted: before.restarted,
+	}
 	if r.HealthMetrics != nil {
 		next.last = *r.HealthMetrics
 		if !known {
@@ -159,7 +162,9 @@ func (w *workerTracker) observations(r fleet.NodeRollout, nodes []fleet.Node) ma
 	out := make(map[fleet.NodeID]rollout.Observation, len(nodes))
 	for _, n := range nodes {
 		h := w.byNode[n.ID]
-		s := rollout.Observation{LastReport: h.at, Restarted: h.restarted, Total: h.last.Sub(h.first), Recent: h.last.Sub(h.samples[0].totals)}
+		s := rollout.Observation{
+			LastReport: h.at, Restarted: h.restarted, Total: h.last.Sub(h.first), Recent: h.last.Sub(h.samples[0].totals),
+		}
 		if s.SinceWave = s.Total; known && at.start[n.ID].boot == h.boot {
 			s.SinceWave = h.last.Sub(at.start[n.ID].last)
 		}

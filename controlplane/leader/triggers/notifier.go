@@ -25,7 +25,8 @@ type Notifier struct {
 
 // Notify logs a fired trigger and notifies the tenant. The notice is based on the client's latest event.
 func (n *Notifier) Notify(ctx context.Context, t fleet.Trigger, s fleet.Suspect) {
-	n.Logger.InfoContext(ctx, "trigger fired", "trigger", t.ID, "tenant", t.Tenant, "counted", string(t.Spec.Count), "count", s.Count)
+	n.Logger.InfoContext(ctx, "trigger fired", "trigger", t.ID, "tenant", t.Tenant, "counted", string(t.Spec.Count),
+		"count", s.Count)
 	if n.Send == nil {
 		return
 	}
@@ -34,7 +35,8 @@ func (n *Notifier) Notify(ctx context.Context, t fleet.Trigger, s fleet.Suspect)
 	page, err := n.Events.Query(ctx, events.Query{Tenant: t.Tenant, Client: s.Address, Limit: 1})
 	switch {
 	case err != nil:
-		n.Logger.WarnContext(ctx, "failed to read the latest event for a trigger, sending the notice without it", "trigger", t.ID, "err", err)
+		n.Logger.WarnContext(ctx, "failed to read the latest event for a trigger, sending the notice without it",
+			"trigger", t.ID, "err", err)
 	case len(page.Events) > 0:
 		last = page.Events[0]
 	}

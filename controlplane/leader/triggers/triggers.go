@@ -89,11 +89,13 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 		if err != nil || current[fleet.PrefixTarget(netip.PrefixFrom(a, a.BitLen()))] || len(put) == fleet.MaxListChange {
 			continue
 		}
-		if on, err := l.Listed(t.Tenant, a); err != nil || on == fleet.ListAllow || on == t.Spec.List || on == fleet.ListDeny {
+		if on, err := l.Listed(t.Tenant, a); err != nil || on == fleet.ListAllow || on == t.Spec.List ||
+			on == fleet.ListDeny {
 			continue // allowlisted or already listed
 		}
 		if len(put) >= capacity {
-			l.Logger.WarnContext(ctx, "trigger reached its entry limit", "trigger", t.ID, "tenant", t.Tenant, "limit", t.Spec.Entries())
+			l.Logger.WarnContext(ctx, "trigger reached its entry limit", "trigger", t.ID, "tenant", t.Tenant, "limit",
+				t.Spec.Entries())
 			break
 		}
 		put = append(put, s)

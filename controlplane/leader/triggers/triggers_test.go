@@ -28,7 +28,8 @@ type fixture struct {
 func (w *fixture) must(bs ...command.Body) {
 	w.t.Helper()
 	for _, b := range bs {
-		if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now(), Actor: fleet.Actor{Name: "op", Party: fleet.Vendor}}, b); err != nil {
+		if _, err := w.Propose(w.t.Context(),
+			command.Header{Time: time.Now(), Actor: fleet.Actor{Name: "op", Party: fleet.Vendor}}, b); err != nil {
 			w.t.Fatalf("%s: %v", b.Type(), err)
 		}
 	}
@@ -61,8 +62,17 @@ func newFixture(t *testing.T, spec fleet.TriggerSpec) *fixture {
 
 func TestLoop_LimitAndAllowlist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFixture(t, fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600, MaxEntries: 2, Notify: true})
-		suspects := []fleet.Suspect{{Address: "192.0.2.1", Count: 9}, {Address: "192.0.2.2", Count: 5}, {Address: "no address", Count: 5}, {Address: "192.0.2.3", Count: 4}, {Address: "192.0.2.4", Count: 3}}
+		w := newFixture(t, fleet.TriggerSpec{
+			Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600,
+			MaxEntries: 2, Notify: true,
+		})
+		suspects := []fleet.Suspect{
+			{Address: "192.0.2.1", Count: 9},
+			{Address: "192.0.2.2", Count: 5},
+			{Address: "no address", Count: 5},
+			{Address: "192.0.2.3", Count: 4},
+			{Address: "192.0.2.4", Count: 3},
+		}
 		var failing error
 		var mu sync.Mutex
 		var notified []string
@@ -87,7 +97,8 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 			t.Errorf("graylist = %q, notified = %v", got, notified)
 		}
 		e, _ := w.state.Read().ListEntry("acme", "192.0.2.2")
-		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") || time.Until(e.ExpiresAt) > time.Hour {
+		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") ||
+			time.Until(e.ExpiresAt) > time.Hour {
 			t.Errorf("entry %+v", e)
 		}
 		index := w.LastIndex()

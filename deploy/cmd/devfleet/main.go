@@ -46,7 +46,8 @@ func newRootCommand() *cobra.Command {
 		SilenceUsage:  true,
 	}
 	dir := root.PersistentFlags().String("dir", ".devfleet", "directory for the fleet's data, configuration and logs")
-	root.AddCommand(newUpCommand(dir), newStatusCommand(dir), newLogsCommand(dir), newDNSCommand(dir), newReleaseCommand(dir), newOriginCommand(), localfleet.NewPebbleCommand())
+	root.AddCommand(newUpCommand(dir), newStatusCommand(dir), newLogsCommand(dir), newDNSCommand(dir),
+		newReleaseCommand(dir), newOriginCommand(), localfleet.NewPebbleCommand())
 	for verb, short := range map[string]string{
 		"kill":   "Kill a process with SIGKILL (a node's worker exits with its supervisor)",
 		"pause":  "Pause a process and its children with SIGSTOP",
@@ -93,7 +94,8 @@ func newUpCommand(dir *string) *cobra.Command {
 func newReleaseCommand(dir *string) *cobra.Command {
 	var defect string
 	cmd := &cobra.Command{
-		Use: "release VERSION", Short: "Build, sign and publish a worker release, optionally with a defect", Args: cobra.ExactArgs(1),
+		Use: "release VERSION", Short: "Build, sign and publish a worker release, optionally with a defect",
+		Args: cobra.ExactArgs(1),
 		Example: "  devfleet release 1.0.1\n" +
 			"  fleetctl rollout start 1.0.1\n" +
 			"  devfleet release 1.0.2 --bad errors     # a rollout of this release fails its gate",

@@ -69,7 +69,8 @@ func TestGit_PushAndClone(t *testing.T) {
 				}
 			}
 			if chunked.Load() == 0 || compressed.Load() == 0 {
-				t.Errorf("origin received %d chunked and %d compressed requests, want at least one of each", chunked.Load(), compressed.Load())
+				t.Errorf("origin received %d chunked and %d compressed requests, want at least one of each",
+					chunked.Load(), compressed.Load())
 			}
 		})
 	}

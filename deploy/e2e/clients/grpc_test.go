@@ -37,9 +37,13 @@ func (*echoService) UnaryCall(ctx context.Context, in *pb.SimpleRequest) (*pb.Si
 	return &pb.SimpleResponse{Payload: in.GetPayload()}, err
 }
 
-func (*echoService) StreamingOutputCall(in *pb.StreamingOutputCallRequest, stream pb.TestService_StreamingOutputCallServer) error {
+func (*echoService) StreamingOutputCall(
+	in *pb.StreamingOutputCallRequest, stream pb.TestService_StreamingOutputCallServer,
+) error {
 	for _, p := range in.GetResponseParameters() {
-		if err := stream.Send(&pb.StreamingOutputCallResponse{Payload: &pb.Payload{Body: make([]byte, p.GetSize())}}); err != nil {
+		if err := stream.Send(&pb.StreamingOutputCallResponse{
+			Payload: &pb.Payload{Body: make([]byte, p.GetSize())},
+		}); err != nil {
 			return err
 		}
 	}
@@ -100,7 +104,8 @@ func newGRPCTest(t *testing.T, e *edge, hostFlags ...string) grpcTest {
 		wg.Wait()
 	})
 	host := e.addHost(t, "h2c://"+listener.Addr().String(), hostFlags...)
-	conn, err := grpc.NewClient(e.address, grpc.WithTransportCredentials(credentials.NewTLS(e.tlsConfig(t, host))), grpc.WithNoProxy())
+	conn, err := grpc.NewClient(e.address, grpc.WithTransportCredentials(credentials.NewTLS(e.tlsConfig(t, host))),
+		grpc.WithNoProxy())
 	must(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return grpcTest{pb.NewTestServiceClient(conn), conn, origin}
@@ -164,7 +169,8 @@ func (g grpcTest) unary(t *testing.T, options []grpc.CallOption) {
 	ctx := metadata.AppendToOutgoingContext(callContext(t), "echo-bin", binary)
 	for _, body := range [][]byte{nil, []byte("hello"), noise(300 << 10)} {
 		var trailer metadata.MD
-		out, err := g.UnaryCall(ctx, &pb.SimpleRequest{Payload: &pb.Payload{Body: body}}, append(options, grpc.Trailer(&trailer))...)
+		out, err := g.UnaryCall(ctx, &pb.SimpleRequest{Payload: &pb.Payload{Body: body}},
+			append(options, grpc.Trailer(&trailer))...)
 		if err != nil {
 			t.Fatalf("%d bytes: %v", len(body), err)
 		}
@@ -180,7 +186,8 @@ func (g grpcTest) unary(t *testing.T, options []grpc.CallOption) {
 func (g grpcTest) serverStream(t *testing.T, options []grpc.CallOption) {
 	t.Helper()
 	sizes := []*pb.ResponseParameters{{Size: 1}, {Size: 300 << 10}, {Size: 0}, {Size: 2653}}
-	stream, err := g.StreamingOutputCall(callContext(t), &pb.StreamingOutputCallRequest{ResponseParameters: sizes}, options...)
+	stream, err := g.StreamingOutputCall(callContext(t), &pb.StreamingOutputCallRequest{ResponseParameters: sizes},
+		options...)
 	must(t, err)
 	for _, want := range sizes {
 		out, err := stream.Recv()
@@ -255,7 +262,9 @@ func (g grpcTest) reflection(t *testing.T) {
 	const service = "grpc.testing.TestService"
 	stream, err := reflectionpb.NewServerReflectionClient(g.conn).ServerReflectionInfo(callContext(t))
 	must(t, err)
-	must(t, stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{ListServices: "*"}}))
+	must(t, stream.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{ListServices: "*"},
+	}))
 	out, err := stream.Recv()
 	must(t, err)
 	listed := out.GetListServicesResponse().GetService()

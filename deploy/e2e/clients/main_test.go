@@ -188,7 +188,8 @@ func (e *edge) addHost(t *testing.T, origin string, flags ...string) string {
 	name := fmt.Sprintf("app%d.%s", e.hosts.Add(1), e.Host)
 	sh := e.tenantShell(t)
 	var host apiv1.HostView
-	must(t, json.Unmarshal([]byte(sh.run(fleetctl(), append([]string{"host", "add", name, "--origin", origin, "-o", "json"}, flags...)...)), &host))
+	must(t, json.Unmarshal([]byte(sh.run(fleetctl(),
+		append([]string{"host", "add", name, "--origin", origin, "-o", "json"}, flags...)...)), &host))
 	dns := devfleet.Control{Dir: filepath.Join(workDir, "fleet")}
 	for _, r := range host.Records {
 		must(t, dns.SetRecords(t.Context(), devfleet.DNSChange{Name: r.Name, Type: r.Type, Values: []string{r.Value}}))

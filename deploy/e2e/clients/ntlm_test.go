@@ -24,7 +24,8 @@ type ntlmConnKey struct{}
 
 // ntlmChallenge is a CHALLENGE_MESSAGE (MS-NLMP section 2.2.1.2) with an empty target name, the flags NEGOTIATE_OEM and
 // NEGOTIATE_NTLM, and a fixed nonce.
-const ntlmChallenge = "NTLMSSP\x00\x02\x00\x00\x00" + "\x00\x00\x00\x00\x28\x00\x00\x00" + "\x02\x02\x00\x00" + "12345678" + "\x00\x00\x00\x00\x00\x00\x00\x00"
+const ntlmChallenge = "NTLMSSP\x00\x02\x00\x00\x00" + "\x00\x00\x00\x00\x28\x00\x00\x00" + "\x02\x02\x00\x00" +
+	"12345678" + "\x00\x00\x00\x00\x00\x00\x00\x00"
 
 // whoami authenticates the connection, as IIS does: the handshake must complete on one connection, and every later
 // request on it belongs to that user. It accepts any password.

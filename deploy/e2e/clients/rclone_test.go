@@ -22,7 +22,8 @@ import (
 // specialNames are valid file names that a proxy might re-encode, reject or take for an attack.
 var specialNames = []string{
 	"growth-5%10y.pdf", "100%.txt", "%2e%2e", "a%2fb", "with space.txt", "plus+and&equals=.txt", "hash#query?.txt",
-	"semi;colon", "tab\there", `back\slash`, `quote'"<x>|`, "日本語/résumé.txt", "..hidden", ".gitignore", "db.sql", "a/b/c/package.json",
+	"semi;colon", "tab\there", `back\slash`, `quote'"<x>|`, "日本語/résumé.txt", "..hidden", ".gitignore", "db.sql",
+	"a/b/c/package.json",
 }
 
 // roundTrip uploads files to remote with rclone, and then renames, lists, downloads and deletes them.
@@ -48,7 +49,8 @@ func roundTrip(t *testing.T, sh shell, rclone, remote string) {
 			t.Errorf("%q: downloaded %d bytes that differ from the %d uploaded", name, len(got), len(want))
 		}
 	}
-	if got, want := sh.run(rclone, "cat", "--offset", "1000", "--count", "16", remote+"/large.bin"), files["large.bin"][1000:1016]; got != string(want) {
+	if got, want := sh.run(rclone, "cat", "--offset", "1000", "--count", "16", remote+"/large.bin"),
+		files["large.bin"][1000:1016]; got != string(want) {
 		t.Errorf("range: got %x, want %x", got, want)
 	}
 	sh.run(rclone, "delete", remote)
@@ -71,7 +73,9 @@ const accessKey, secretKey = "test-access-key", "test-secret-key"
 // s3Backend corrects gofakes3 0.0.4, which lists no objects for the empty delimiter that rclone sends.
 type s3Backend struct{ *s3mem.Backend }
 
-func (b s3Backend) ListBucket(ctx context.Context, name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage) (*gofakes3.ObjectList, error) {
+func (b s3Backend) ListBucket(
+	ctx context.Context, name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage,
+) (*gofakes3.ObjectList, error) {
 	if prefix != nil && prefix.Delimiter == "" {
 		prefix.HasDelimiter = false
 	}
@@ -100,7 +104,8 @@ func TestRclone_S3(t *testing.T) {
 	if got := sh.run(rclone, "cat", ":s3:files/multipart.bin"); got != string(sh.read("up/large.bin")) {
 		t.Errorf("multipart upload: downloaded %d bytes that differ from the upload", len(got))
 	}
-	if _, err := sh.try(rclone, "lsf", "--s3-secret-access-key", "wrong", ":s3:files"); !strings.Contains(fmt.Sprint(err), "SignatureDoesNotMatch") {
+	if _, err := sh.try(rclone, "lsf", "--s3-secret-access-key", "wrong",
+		":s3:files"); !strings.Contains(fmt.Sprint(err), "SignatureDoesNotMatch") {
 		t.Errorf("with a wrong key: got %v, want SignatureDoesNotMatch", err)
 	}
 }
@@ -116,10 +121,13 @@ func TestS3_PreservePath(t *testing.T) {
 	transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, e.address)
 	}
-	s3, err := minio.New(host, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Secure: true, Region: "us-east-1", Transport: transport})
+	s3, err := minio.New(host, &minio.Options{
+		Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Secure: true, Region: "us-east-1", Transport: transport,
+	})
 	must(t, err)
 	for _, key := range []string{"a/./c", "a/../c", "a//c", "tab\there", "growth-5%10y.pdf"} {
-		if _, err := s3.PutObject(t.Context(), "files", key, strings.NewReader(key), int64(len(key)), minio.PutObjectOptions{}); err != nil {
+		if _, err := s3.PutObject(t.Context(), "files", key, strings.NewReader(key), int64(len(key)),
+			minio.PutObjectOptions{}); err != nil {
 			t.Errorf("put %q: %v", key, err)
 		}
 	}

@@ -35,7 +35,8 @@ func Key(class, name string, key crypto.PrivateKey) ([]Secret, error) {
 		}
 		out = append(out, Secret{class, name, der})
 	case *rsa.PrivateKey:
-		out = append(out, Secret{class, name, x509.MarshalPKCS1PrivateKey(k)}, Secret{class, name, k.Primes[0].Bytes()}, Secret{class, name, k.Primes[1].Bytes()})
+		out = append(out, Secret{class, name, x509.MarshalPKCS1PrivateKey(k)}, Secret{class, name, k.Primes[0].Bytes()},
+			Secret{class, name, k.Primes[1].Bytes()})
 	}
 	return out, nil
 }
@@ -121,12 +122,15 @@ func forms(value []byte) []form {
 	colons := strings.ReplaceAll(fmt.Sprintf("% x", value), " ", ":")
 	out = append(out, form{"hex with colons", []byte(colons)}, form{"hex with colons", []byte(strings.ToUpper(colons))})
 	decimal := strings.Trim(fmt.Sprintf("%d", value), "[]")
-	out = append(out, form{"decimal bytes", []byte(decimal)}, form{"decimal bytes", []byte(strings.ReplaceAll(decimal, " ", ","))}, form{"decimal bytes", []byte(strings.ReplaceAll(decimal, " ", ", "))})
+	out = append(out, form{"decimal bytes", []byte(decimal)},
+		form{"decimal bytes", []byte(strings.ReplaceAll(decimal, " ", ","))},
+		form{"decimal bytes", []byte(strings.ReplaceAll(decimal, " ", ", "))})
 	if quoted := strconv.Quote(string(value)); len(quoted) > len(value)+2 {
 		out = append(out, form{"quoted", []byte(quoted[1 : len(quoted)-1])})
 	}
 	for pad := range 3 {
-		out = append(out, form{"base64", aligned(base64.StdEncoding, value, pad)}, form{"base64url", aligned(base64.URLEncoding, value, pad)})
+		out = append(out, form{"base64", aligned(base64.StdEncoding, value, pad)},
+			form{"base64url", aligned(base64.URLEncoding, value, pad)})
 	}
 	return out
 }

@@ -90,7 +90,8 @@ func New(secrets []Secret) (*Scanner, error) {
 	seen := map[string]bool{}
 	for _, secret := range secrets {
 		if len(secret.Value) < MinValue || secret.Class == "" {
-			return nil, fmt.Errorf("secret %s %s has %d bytes: need a class and at least %d bytes", secret.Class, secret.Name, len(secret.Value), MinValue)
+			return nil, fmt.Errorf("secret %s %s has %d bytes: need a class and at least %d bytes", secret.Class,
+				secret.Name, len(secret.Value), MinValue)
 		}
 		for _, e := range encodings(secret.Value) {
 			for _, form := range forms(e.bytes) {

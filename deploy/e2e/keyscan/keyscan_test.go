@@ -129,8 +129,13 @@ func leakForms(t *testing.T, v []byte) []leak {
 	}
 	for pad := range 3 {
 		larger := append(append([]byte("xy"[:min(pad, 2)]), v...), "and so on"...)
-		out = append(out, leak{fmt.Sprintf("in a larger base64 value at offset %d", pad), []byte(base64.StdEncoding.EncodeToString(larger))},
-			leak{fmt.Sprintf("in a larger base64url value at offset %d", pad), []byte(base64.URLEncoding.EncodeToString(larger))})
+		out = append(out, leak{
+			fmt.Sprintf("in a larger base64 value at offset %d", pad), []byte(base64.StdEncoding.EncodeToString(larger)),
+		},
+			leak{
+				fmt.Sprintf("in a larger base64url value at offset %d", pad),
+				[]byte(base64.URLEncoding.EncodeToString(larger)),
+			})
 	}
 	return out
 }
@@ -213,15 +218,21 @@ func TestScanner_FindsAllForms(t *testing.T) {
 			}
 			for label, der := range map[string][]byte{"PRIVATE KEY": k.pkcs8(t), label: old} {
 				text := pem.EncodeToMemory(&pem.Block{Type: label, Bytes: der})
-				for _, p := range append(leakForms(t, text), leak{"with Windows line breaks", bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))}) {
+				for _, p := range append(leakForms(t, text),
+					leak{"with Windows line breaks", bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))}) {
 					p.name = "as PEM, " + p.name
 					checkFound(t, s, k.class, p)
 				}
 			}
-			checkFound(t, s, k.class, leak{"as JWK", fmt.Appendf(nil, `{"kty":"EC","crv":"P-256","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar))})
+			checkFound(t, s, k.class, leak{
+				"as JWK", fmt.Appendf(nil, `{"kty":"EC","crv":"P-256","d":%q}`,
+					base64.RawURLEncoding.EncodeToString(k.scalar)),
+			})
 		})
 	}
-	for class, v := range map[string][]byte{"symmetric key": random(t, 32), "16 bytes": random(t, 16), "token": []byte("eft1.tok-77.c2VjcmV0LXNlY3JldC1zZWNyZXQ")} {
+	for class, v := range map[string][]byte{
+		"symmetric key": random(t, 32), "16 bytes": random(t, 16), "token": []byte("eft1.tok-77.c2VjcmV0LXNlY3JldC1zZWNyZXQ"),
+	} {
 		s := scanner(t, keyscan.Secret{Class: class, Name: "x", Value: v})
 		for _, p := range leakForms(t, v) {
 			checkFound(t, s, class, p)
@@ -251,9 +262,12 @@ func TestScanner_FindsUnknownKeys(t *testing.T) {
 			"base64 of PKCS #8":       []byte(base64.StdEncoding.EncodeToString(k.pkcs8(t))),
 			"base64url of SEC 1":      []byte(base64.RawURLEncoding.EncodeToString(old)),
 			"base64 with line breaks": []byte(strings.Join(split(base64.StdEncoding.EncodeToString(old), 64), "\n")),
-			"JWK":                     fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
-			"JWK within JSON":         fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
-			"key among certificates":  append(append([]byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"), pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})...), "more"...),
+			"JWK": fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`,
+				base64.RawURLEncoding.EncodeToString(k.scalar)),
+			"JWK within JSON": fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`,
+				base64.RawURLEncoding.EncodeToString(k.scalar)),
+			"key among certificates": append(append([]byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"),
+				pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})...), "more"...),
 		} {
 			checkFound(t, s, keyscan.Unnamed, leak{k.class + " as " + name, content})
 		}
@@ -274,12 +288,13 @@ func TestScanner_NoFalsePositives(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"public key":        public,
 		"public key in PEM": pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
-		"text about keys":   []byte("give PEM that begins with -----BEGIN PRIVATE KEY----- and ends with -----END PRIVATE KEY-----"),
-		"truncated key":     k.scalar[:len(k.scalar)/2],
-		"zeros":             make([]byte, 1<<20),
-		"random":            random(t, 1<<20),
-		"public JWK":        []byte(`{"kty":"EC","crv":"P-256","x":"` + strings.Repeat("A", 43) + `"}`),
-		"gzip magic only":   {0x1f, 0x8b, 8, 0, 0},
+		"text about keys": []byte(
+			"give PEM that begins with -----BEGIN PRIVATE KEY----- and ends with -----END PRIVATE KEY-----"),
+		"truncated key":   k.scalar[:len(k.scalar)/2],
+		"zeros":           make([]byte, 1<<20),
+		"random":          random(t, 1<<20),
+		"public JWK":      []byte(`{"kty":"EC","crv":"P-256","x":"` + strings.Repeat("A", 43) + `"}`),
+		"gzip magic only": {0x1f, 0x8b, 8, 0, 0},
 	} {
 		if got := s.Bytes(name, b); len(got) > 0 {
 			t.Errorf("%s: %v", name, got)
@@ -312,7 +327,10 @@ func TestScanner_Dir(t *testing.T) {
 	if err != nil || read != int64(len(large)+len("nothing")+32) {
 		t.Errorf("%d bytes, %v", read, err)
 	}
-	want := []keyscan.Finding{{Where: "data/m1/key", Class: "key", Name: "k", Form: "raw"}, {Where: "data/m1/large", Class: "key", Name: "k", Form: "raw"}}
+	want := []keyscan.Finding{
+		{Where: "data/m1/key", Class: "key", Name: "k", Form: "raw"},
+		{Where: "data/m1/large", Class: "key", Name: "k", Form: "raw"},
+	}
 	if d := cmp.Diff(want, found); d != "" {
 		t.Error(d)
 	}
@@ -325,7 +343,11 @@ func TestScanner_Dir(t *testing.T) {
 }
 
 func TestFilter(t *testing.T) {
-	found := []keyscan.Finding{{Where: "data/m1/member.key", Class: "identity"}, {Where: "data/m1/log", Class: "identity"}, {Where: "data/m1/member.key", Class: "KEK"}}
+	found := []keyscan.Finding{
+		{Where: "data/m1/member.key", Class: "identity"},
+		{Where: "data/m1/log", Class: "identity"},
+		{Where: "data/m1/member.key", Class: "KEK"},
+	}
 	table := []keyscan.Allowed{
 		{Path: "data/m*/member.key", Classes: []string{"identity"}, Reason: "own identity"},
 		{Path: "data/m*/member.key", Classes: []string{"identity", "token"}, Reason: "too broad"},

@@ -49,7 +49,8 @@ func (r Releaser) Init(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := r.fleetctl(ctx, "release", "key", "init", r.listFile(), "--signer", strings.TrimSpace(signer), "--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
+	if _, err := r.fleetctl(ctx, "release", "key", "init", r.listFile(), "--signer", strings.TrimSpace(signer),
+		"--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
 		return err
 	}
 	if _, err := r.fleetctl(ctx, "release", "key", "sign", r.listFile(), "--key", r.keyFile()); err != nil {
@@ -78,7 +79,8 @@ func (r Releaser) Release(ctx context.Context, version, defect string) (err erro
 		return fmt.Errorf("build release %s: %w", version, err)
 	}
 	series := version[:strings.LastIndex(version, ".")+1] + "*"
-	if err := r.publish(ctx, worker, "add", r.listFile(), version, "--worker", runtime.GOOS+"/"+runtime.GOARCH+"="+worker, "--follows", series); err != nil {
+	if err := r.publish(ctx, worker, "add", r.listFile(), version, "--worker",
+		runtime.GOOS+"/"+runtime.GOARCH+"="+worker, "--follows", series); err != nil {
 		return err
 	}
 	return r.waitReplicated(ctx, version, "release")
@@ -120,7 +122,8 @@ type releaseStatus struct {
 
 // waitReplicated waits until a majority of the members stores a version that 'fleetctl <group> list' shows.
 func (r Releaser) waitReplicated(ctx context.Context, version, group string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, replicationTimeout, fleet.NewError(fleet.ErrTimeout, "release", "release %s was not replicated to a majority of members within %s", version, replicationTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, replicationTimeout, fleet.NewError(fleet.ErrTimeout, "release",
+		"release %s was not replicated to a majority of members within %s", version, replicationTimeout))
 	defer cancel()
 	for {
 		out, err := r.fleetctl(ctx, group, "list", "-o", "json")
@@ -141,7 +144,8 @@ func (r Releaser) waitReplicated(ctx context.Context, version, group string) err
 
 // fleetctl runs a subcommand of a fleetctl command group and returns its standard output.
 func (r Releaser) fleetctl(ctx context.Context, group string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(r.Binaries, "fleetctl"), append([]string{group, "--token-file", r.TokenFile}, args...)...)
+	cmd := exec.CommandContext(ctx, filepath.Join(r.Binaries, "fleetctl"),
+		append([]string{group, "--token-file", r.TokenFile}, args...)...)
 	var out, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	cmd.Env = append(os.Environ(), "FLEETCTL_ADDR="+strings.Join(r.Addrs, ","), "FLEETCTL_CACERT="+r.CACert)

@@ -93,7 +93,8 @@ func withOptions(ctx context.Context, path string, do func(context.Context, supe
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal kills the supervisor, which makes the worker drain immediately
 	tel, err := observability.Setup(ctx, observability.Options{
-		Service: "edgesupervisor", Instance: string(s.Node), OTLPEndpoint: s.OTLPEndpoint, LogLevel: s.LogLevel, LogFormat: s.LogFormat,
+		Service: "edgesupervisor", Instance: string(s.Node), OTLPEndpoint: s.OTLPEndpoint, LogLevel: s.LogLevel,
+		LogFormat: s.LogFormat,
 	})
 	if err != nil {
 		return err

@@ -33,8 +33,10 @@ func New(t *testing.T) *Root {
 	work := t.TempDir()
 	r := &Root{t: t, Dir: filepath.Join(work, "root"), Work: work}
 	for _, dir := range []string{
-		"var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/triggers", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt",
-		"etc/apt/apt.conf.d", "etc/apt/preferences.d", "etc/apt/sources.list.d", "etc/apt/trusted.gpg.d", "boot", "run", "tmp", "proc/sys/kernel/random",
+		"var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/triggers", "var/lib/apt/lists/partial",
+		"var/cache/apt/archives/partial", "var/log/apt",
+		"etc/apt/apt.conf.d", "etc/apt/preferences.d", "etc/apt/sources.list.d", "etc/apt/trusted.gpg.d", "boot", "run",
+		"tmp", "proc/sys/kernel/random",
 	} {
 		if err := os.MkdirAll(filepath.Join(r.Dir, dir), 0o755); err != nil {
 			t.Fatal(err)
@@ -44,7 +46,8 @@ func New(t *testing.T) *Root {
 	r.Write("etc/os-release", "PRETTY_NAME=\"Debian GNU/Linux 12\"\nID=debian\nVERSION_ID=\"12\"\n")
 	r.Write("etc/apt/sources.list", "")
 	r.Write("proc/sys/kernel/random/boot_id", "0\n")
-	text := fmt.Sprintf("Dir %q;\nDir::State::status %q;\nDir::Bin::dpkg \"/usr/bin/dpkg\";\nDir::Bin::methods \"/usr/lib/apt/methods\";\nAPT::Sandbox::User \"root\";\n",
+	text := fmt.Sprintf("Dir %q;\nDir::State::status %q;\nDir::Bin::dpkg \"/usr/bin/dpkg\";\nDir::Bin::methods "+
+		"\"/usr/lib/apt/methods\";\nAPT::Sandbox::User \"root\";\n",
 		r.Dir, filepath.Join(r.Dir, "var/lib/dpkg/status"))
 	if err := os.WriteFile(r.config(), []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -89,7 +92,9 @@ func (r *Root) Run(name string, args ...string) string {
 func (r *Root) AddPackage(archive, name, version, depends, script string) {
 	r.t.Helper()
 	dir, out := filepath.Join(r.t.TempDir(), name), filepath.Join(r.Work, archive)
-	control := fmt.Sprintf("Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: nobody <nobody@example.com>\nDescription: test package\n", name, version)
+	control := fmt.Sprintf(
+		"Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: nobody <nobody@example.com>\nDescription: test package\n",
+		name, version)
 	if depends != "" {
 		control += "Depends: " + depends + "\n"
 	}
@@ -122,9 +127,12 @@ func (r *Root) index(archive string) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		_, _ = fmt.Fprintf(&list, "%sFilename: ./%s\nSize: %d\nSHA256: %x\n\n", r.Run("dpkg-deb", "--field", file), filepath.Base(file), len(b), sha256.Sum256(b))
+		_, _ = fmt.Fprintf(&list, "%sFilename: ./%s\nSize: %d\nSHA256: %x\n\n", r.Run("dpkg-deb", "--field", file),
+			filepath.Base(file), len(b), sha256.Sum256(b))
 	}
-	release := fmt.Sprintf("Origin: Debian\nLabel: Debian\nSuite: %s\nVersion: 12\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %x %d Packages\n", archive, sha256.Sum256([]byte(list.String())), list.Len())
+	release := fmt.Sprintf(
+		"Origin: Debian\nLabel: Debian\nSuite: %s\nVersion: 12\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %x %d Packages\n",
+		archive, sha256.Sum256([]byte(list.String())), list.Len())
 	for name, text := range map[string]string{"Packages": list.String(), "Release": release} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			r.t.Fatal(err)

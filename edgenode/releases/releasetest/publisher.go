@@ -36,7 +36,9 @@ func New(t testing.TB) *Publisher {
 	t.Helper()
 	p := &Publisher{t: t, offline: key(1), online: key(2), contents: map[fleet.Digest][]byte{}}
 	offline := []ed25519.PublicKey{public(p.offline)}
-	r, err := release.NewRepository(release.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
+	r, err := release.NewRepository(release.Roles{
+		Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)},
+	}, time.Now().Add(time.Hour))
 	p.publish(r, err)
 	return p
 }
@@ -73,7 +75,10 @@ func (p *Publisher) Root() []byte { return p.repo.Roots[0] }
 func (p *Publisher) Release(version string, worker []byte, edges ...string) fleet.Digest {
 	p.t.Helper()
 	c := fleet.Content{Digest: fleet.DigestOf(worker), Size: int64(len(worker))}
-	return p.Publish(fleet.NodeRelease{Version: version, UpgradesFrom: edges, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: c}}}, worker)
+	return p.Publish(fleet.NodeRelease{
+		Version: version, UpgradesFrom: edges,
+		Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: c}},
+	}, worker)
 }
 
 // Publish publishes a release and its contents. It returns the digest of the release descriptor.

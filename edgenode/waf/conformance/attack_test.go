@@ -20,7 +20,11 @@ var placements = []struct {
 }{
 	{"query", "", func(p string) request { return place("query", "q", p) }},
 	{"query, encoded twice", "", func(p string) request { return place("query", "q", url.QueryEscape(p)) }},
-	{"query, base64", "", func(p string) request { return place("query", "data", base64.StdEncoding.EncodeToString([]byte(p))) }},
+	{
+		"query, base64", "", func(p string) request {
+			return place("query", "data", base64.StdEncoding.EncodeToString([]byte(p)))
+		},
+	},
 	{"path", "", func(p string) request { return place("path", "", p) }},
 	{"form", "", func(p string) request { return place("form", "comment", p) }},
 	{"form, base64", "", func(p string) request {
@@ -60,7 +64,8 @@ var placements = []struct {
 	}},
 	{"token", "", func(p string) request {
 		part := func(v any) string { return base64.RawURLEncoding.EncodeToString(mustJSON(v)) }
-		jwt := part(map[string]string{"alg": "HS256", "typ": "JWT"}) + "." + part(map[string]string{"sub": p}) + ".c2lnbmF0dXJl"
+		jwt := part(map[string]string{"alg": "HS256", "typ": "JWT"}) + "." + part(map[string]string{"sub": p}) +
+			".c2lnbmF0dXJl"
 		return place("header", "Authorization", "Bearer "+jwt)
 	}},
 	{"grpc", "", grpcRequest},
@@ -68,13 +73,18 @@ var placements = []struct {
 		return request{method: "POST", target: "/api/xml", kind: "application/xml", body: p}
 	}},
 	{"soap", "xxe", func(p string) request {
-		return request{method: "POST", target: "/soap", kind: "text/xml; charset=utf-8", headers: []string{`SOAPAction: "urn:x"`}, body: p}
+		return request{
+			method: "POST", target: "/soap", kind: "text/xml; charset=utf-8", headers: []string{`SOAPAction: "urn:x"`},
+			body: p,
+		}
 	}},
 	{"json document", "nosqli", func(p string) request {
 		if !json.Valid([]byte(p)) {
 			p = string(mustJSON(p))
 		}
-		return request{method: "POST", target: "/api/login", kind: "application/json", body: `{"username":"admin","password":` + p + `}`}
+		return request{
+			method: "POST", target: "/api/login", kind: "application/json", body: `{"username":"admin","password":` + p + `}`,
+		}
 	}},
 }
 
@@ -119,11 +129,17 @@ func unicodeEscaped(p string) request {
 
 func xmlRequest(p string) request {
 	escaped := strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(p)
-	return request{method: "POST", target: "/api/xml", kind: "application/xml", body: `<?xml version="1.0"?><order><name>` + escaped + `</name></order>`}
+	return request{
+		method: "POST", target: "/api/xml", kind: "application/xml",
+		body: `<?xml version="1.0"?><order><name>` + escaped + `</name></order>`,
+	}
 }
 
 func graphql(query string, variables map[string]string) request {
-	return request{method: "POST", target: "/graphql", kind: "application/json", body: string(mustJSON(map[string]any{"query": query, "variables": variables}))}
+	return request{
+		method: "POST", target: "/graphql", kind: "application/json",
+		body: string(mustJSON(map[string]any{"query": query, "variables": variables})),
+	}
 }
 
 // grpcRequest returns a unary call whose message has the payload in its second field.
@@ -131,5 +147,8 @@ func grpcRequest(p string) request {
 	message := append([]byte{0x08, 0x01, 0x12}, binary.AppendUvarint(nil, uint64(len(p)))...)
 	message = append(message, p...)
 	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))
-	return request{method: "POST", target: "/shop.v1.Users/Get", kind: "application/grpc", headers: []string{"TE: trailers"}, body: string(append(frame, message...))}
+	return request{
+		method: "POST", target: "/shop.v1.Users/Get", kind: "application/grpc", headers: []string{"TE: trailers"},
+		body: string(append(frame, message...)),
+	}
 }

@@ -212,14 +212,20 @@ func place(kind, name, value string) request {
 	case "path":
 		return request{method: "GET", target: "/items/" + url.PathEscape(value) + "/view"}
 	case "form":
-		return request{method: "POST", target: "/submit", kind: formType, body: url.Values{name: {value}, "token": {"8f14e45f"}}.Encode()}
+		return request{
+			method: "POST", target: "/submit", kind: formType,
+			body: url.Values{name: {value}, "token": {"8f14e45f"}}.Encode(),
+		}
 	case "json":
 		return jsonRequest(name, value)
 	case "multipart":
 		var b strings.Builder
 		part(&b, name, "", "", value)
 		part(&b, "page", "", "", "1")
-		return request{method: "POST", target: "/submit", kind: "multipart/form-data; boundary=" + boundary, body: b.String() + "--" + boundary + "--\r\n"}
+		return request{
+			method: "POST", target: "/submit", kind: "multipart/form-data; boundary=" + boundary,
+			body: b.String() + "--" + boundary + "--\r\n",
+		}
 	case "header":
 		return request{method: "GET", target: "/", headers: []string{name + ": " + oneLine(value)}}
 	case "cookie": // the value is the whole header

@@ -51,7 +51,8 @@ func TestCRSSuite(t *testing.T) {
 	if raceEnabled {
 		suite = sample(suite, 40)
 	}
-	e := newEdge(t, waf.Options{ParanoiaLevel: 4, AnomalyThreshold: 1, Profile: waf.ProfileStock, Setup: suiteSetup}, fleet.ModeMonitoring, suiteHosts(suite)...)
+	e := newEdge(t, waf.Options{ParanoiaLevel: 4, AnomalyThreshold: 1, Profile: waf.ProfileStock, Setup: suiteSetup},
+		fleet.ModeMonitoring, suiteHosts(suite)...)
 	verdicts, reason := make([]verdict, len(suite)), make([]string, len(suite))
 	forEachParallel(len(suite), func(i int) { verdicts[i], reason[i] = e.runTest(t.Context(), suite[i]) })
 
@@ -64,7 +65,8 @@ func TestCRSSuite(t *testing.T) {
 		case !found && verdicts[i] != passes:
 			t.Errorf("%s %s: %s; fix it, or list it in %s with the reason", test.id, verdicts[i], reason[i], listFile)
 		case found && verdicts[i] != want.verdict:
-			t.Errorf("%s is listed in %s as %s but now %s: update the list (%s)", test.id, listFile, want.verdict, verdicts[i], reason[i])
+			t.Errorf("%s is listed in %s as %s but now %s: update the list (%s)", test.id, listFile, want.verdict,
+				verdicts[i], reason[i])
 		}
 		delete(known, test.id)
 	}
@@ -73,7 +75,8 @@ func TestCRSSuite(t *testing.T) {
 			t.Errorf("%s is listed in %s but is not in the suite: remove it", id, listFile)
 		}
 	}
-	t.Logf("edge: of %d tests %d pass, %d are rejected before the rules, %d fail", len(suite), count[passes], count[rejected], count[fails])
+	t.Logf("edge: of %d tests %d pass, %d are rejected before the rules, %d fail", len(suite), count[passes],
+		count[rejected], count[fails])
 }
 
 // sample returns every n-th test.
@@ -127,7 +130,8 @@ func (e *edge) runTest(ctx context.Context, test suiteTest) (_ verdict, reason s
 		}
 		seen.evaluate()
 		if problem := s.Output.check(seen); problem != "" {
-			problem = fmt.Sprintf("stage %d: %s (status %d, rules %v)", i+1, problem, o.status, slices.Sorted(maps.Keys(seen.ids)))
+			problem = fmt.Sprintf("stage %d: %s (status %d, rules %v)", i+1, problem, o.status,
+				slices.Sorted(maps.Keys(seen.ids)))
 			if o.status >= 400 && len(o.events) == 0 {
 				return rejected, problem
 			}
@@ -224,7 +228,8 @@ func readList(t testing.TB) map[string]knownFailure {
 			continue
 		}
 		fields := strings.SplitN(line, " ", 3)
-		if len(fields) != 3 || strings.TrimSpace(fields[2]) == "" || fields[1] != string(rejected) && fields[1] != string(fails) {
+		if len(fields) != 3 || strings.TrimSpace(fields[2]) == "" ||
+			fields[1] != string(rejected) && fields[1] != string(fails) {
 			t.Fatalf("%s: %q: want a test ID, a verdict and a reason", listFile, line)
 		}
 		if _, duplicate := all[fields[0]]; duplicate {

@@ -91,7 +91,10 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 		Snapshot: func() *state.Snapshot { return snapshot }, Certificates: table, Inspector: engine, Events: e,
 		Node: "n1", Region: "eu", Telemetry: observability.Discard(),
 		// A request with an incomplete body times out quickly, and no request is shed.
-		Limits: proxy.Limits{ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
+		Limits: proxy.Limits{
+			ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond,
+			Drain: 2 * time.Second,
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -132,8 +135,9 @@ func certificate(t testing.TB, names []string) *tls.Certificate {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test"}, DNSNames: names, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test"}, DNSNames: names, IsCA: true,
+		BasicConstraintsValid: true,
+		NotBefore:             time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
@@ -191,7 +195,11 @@ type outcome struct {
 
 // send sends raw bytes over TLS and reads the response.
 func (e *edge) send(ctx context.Context, raw []byte) (outcome, error) {
-	dialer := tls.Dialer{Config: &tls.Config{ServerName: hostName, RootCAs: e.roots, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS13}}
+	dialer := tls.Dialer{
+		Config: &tls.Config{
+			ServerName: hostName, RootCAs: e.roots, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS13,
+		},
+	}
 	conn, err := dialer.DialContext(ctx, "tcp", e.addr)
 	if err != nil {
 		return outcome{}, err

@@ -27,10 +27,16 @@ type corpus struct {
 // written later and never used for tuning, so they have no bound and give an unbiased estimate.
 var corpora = []corpus{
 	{title: "Benign requests that are blocked, by category", dir: "testdata/benign", read: readBenign, bound: 0.01},
-	{title: "The second corpus: benign requests that are blocked", dir: "testdata/second/benign", read: readBenign, bound: 0.04},
+	{
+		title: "The second corpus: benign requests that are blocked", dir: "testdata/second/benign",
+		read: readBenign, bound: 0.04,
+	},
 	{title: "Attacks that are blocked, by placement", dir: "testdata/attacks", read: readAttacks, attacks: true, bound: 0.97},
 	{title: "Held out: benign requests that are blocked", dir: "testdata/heldout/benign", read: readBenign},
-	{title: "Held out: attacks that are blocked, by placement", dir: "testdata/heldout/attacks", read: readAttacks, attacks: true},
+	{
+		title: "Held out: attacks that are blocked, by placement", dir: "testdata/heldout/attacks",
+		read: readAttacks, attacks: true,
+	},
 }
 
 // tally counts the requests of a group and those that were blocked.
@@ -43,7 +49,9 @@ func (f tally) share() float64 { return float64(f.blocked) / float64(f.all) }
 func (e *edge) measure(t testing.TB, requests []request) (map[string]tally, []string) {
 	t.Helper()
 	outcomes, errs := make([]outcome, len(requests)), make([]error, len(requests))
-	forEachParallel(len(requests), func(i int) { outcomes[i], errs[i] = e.send(context.WithoutCancel(t.Context()), requests[i].raw()) })
+	forEachParallel(len(requests), func(i int) {
+		outcomes[i], errs[i] = e.send(context.WithoutCancel(t.Context()), requests[i].raw())
+	})
 	groups := map[string]tally{}
 	var results []string
 	for i, r := range requests {
@@ -120,7 +128,9 @@ func (c corpus) check(t *testing.T, tuned, stock *edge) {
 		logTable(t, c.title, before, groups)
 	}
 	if stock != nil || t.Failed() {
-		misclassified := slices.DeleteFunc(outcomes, func(o string) bool { return strings.HasPrefix(o, "blocked") == c.attacks })
+		misclassified := slices.DeleteFunc(outcomes, func(o string) bool {
+			return strings.HasPrefix(o, "blocked") == c.attacks
+		})
 		t.Log("\n" + strings.Join(misclassified, "\n"))
 	}
 }
@@ -138,7 +148,8 @@ func logTable(t testing.TB, title string, stock, tuned map[string]tally) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "### %s\n\n| | requests | stock level 1 | tuned |\n|---|---|---|---|\n", title)
 	row := func(name string, s, u tally) {
-		fmt.Fprintf(&b, "| %s | %d | %d (%.1f %%) | %d (%.1f %%) |\n", name, s.all, s.blocked, 100*s.share(), u.blocked, 100*u.share())
+		fmt.Fprintf(&b, "| %s | %d | %d (%.1f %%) | %d (%.1f %%) |\n", name, s.all, s.blocked, 100*s.share(),
+			u.blocked, 100*u.share())
 	}
 	for _, name := range slices.Sorted(maps.Keys(stock)) {
 		row(name, stock[name], tuned[name])

@@ -17,7 +17,8 @@ var update = flag.Bool("update", false, "regenerate the replay corpus of package
 func TestReplayCorpus_IsUpToDate(t *testing.T) {
 	const file = "../replay.jsonl"
 	var want bytes.Buffer
-	for _, r := range append(everyNth(readBenign(t, "testdata/benign"), 4), everyNth(readAttacks(t, "testdata/attacks"), 13)...) {
+	for _, r := range append(everyNth(readBenign(t, "testdata/benign"), 4),
+		everyNth(readAttacks(t, "testdata/attacks"), 13)...) {
 		s, err := written.Raw(r.raw())
 		if err != nil {
 			t.Fatalf("%s: %v", r.name, err)

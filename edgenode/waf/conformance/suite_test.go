@@ -70,7 +70,9 @@ func readSuite(t testing.TB) []suiteTest {
 		}
 		directory, _, _ := strings.Cut(path, "/")
 		for _, test := range file.Tests {
-			all = append(all, suiteTest{id: fmt.Sprintf("%d-%d", file.RuleID, test.ID), directory: directory, stages: test.Stages})
+			all = append(all, suiteTest{
+				id: fmt.Sprintf("%d-%d", file.RuleID, test.ID), directory: directory, stages: test.Stages,
+			})
 		}
 		return nil
 	})

@@ -107,8 +107,12 @@ var documents = []format{
 	template("passphrase", "TEXT\npassword: correct horse SECRET", verbatim),
 	template("connection string", `postgres://ann:SECRET@db:5432/x TEXT`, verbatim),
 	template("bearer", `Bearer SECRET TEXT`, verbatim),
-	template("in json secret", `{"userPass":"SECRET TEXT"}`, func(s string) string { return strings.Trim(quote(s), `"`) }).hiding(),
-	template("in json pair", `[{"value":"SECRET TEXT","name":"pw"}]`, func(s string) string { return strings.Trim(quote(s), `"`) }).hiding(),
+	template("in json secret", `{"userPass":"SECRET TEXT"}`, func(s string) string {
+		return strings.Trim(quote(s), `"`)
+	}).hiding(),
+	template("in json pair", `[{"value":"SECRET TEXT","name":"pw"}]`, func(s string) string {
+		return strings.Trim(quote(s), `"`)
+	}).hiding(),
 	template("in xml secret", `<r><pinCode><v>SECRET TEXT</v></pinCode></r>`, html.EscapeString).hiding(),
 	template("in xml pair", `<r><name>password</name><value>SECRET TEXT</value></r>`, html.EscapeString).hiding(),
 	template("in graphql variable", `{"query":"mutation($p:String){login(password:$p){id}}","variables":{"p":"SECRET TEXT"}}`,
@@ -126,7 +130,11 @@ var (
 var layers = []format{
 	jsonLayer, xmlLayer, formLayer, urlLayer,
 	template("xml attribute", `<r a="SECRET" d="TEXT"/>`, html.EscapeString),
-	{name: "graphql", embed: func(text, secret string) string { return `{"query":` + quote(graphQLLayer.embed(text, secret)) + `}` }},
+	{
+		name: "graphql", embed: func(text, secret string) string {
+			return `{"query":` + quote(graphQLLayer.embed(text, secret)) + `}`
+		},
+	},
 	encoding("percent", url.PathEscape),
 	encoding("percent with plus", url.QueryEscape).hiding(),
 	encoding("base64", b64),
@@ -166,14 +174,23 @@ const part = "--b\r\nContent-Disposition: form-data; name=%q\r\n\r\n%s\r\n"
 
 var carriers = []carrier{
 	{named("query", formLayer), func(in *request.Input, text string) { in.URI += "?" + text }},
-	{template("repeated parameter", `d=SECRET&e=1&D=TEXT`, url.QueryEscape), func(in *request.Input, text string) { in.URI += "?" + text }},
-	{template("path", `/reset-password/SECRET/TEXT`, url.PathEscape).hiding(), func(in *request.Input, text string) { in.URI += text }},
+	{
+		template("repeated parameter", `d=SECRET&e=1&D=TEXT`, url.QueryEscape),
+		func(in *request.Input, text string) { in.URI += "?" + text },
+	},
+	{
+		template("path", `/reset-password/SECRET/TEXT`, url.PathEscape).hiding(),
+		func(in *request.Input, text string) { in.URI += text },
+	},
 	{encoding("segment", url.PathEscape).hiding(), func(in *request.Input, text string) { in.URI += "/" + text }},
 	{named("referer", urlLayer), header("Referer")},
 	{encoding("header", headerValue), header("X-Data")},
 	{template("cookie", `a=SECRET; d=TEXT`, url.QueryEscape).hiding(), header("Cookie")},
 	{formLayer, body("application/x-www-form-urlencoded")},
-	{template("multipart", fmt.Sprintf(part+part+"--b--\r\n", "a", "SECRET", "d", "TEXT"), verbatim), body("multipart/form-data; boundary=b")},
+	{
+		template("multipart", fmt.Sprintf(part+part+"--b--\r\n", "a", "SECRET", "d", "TEXT"), verbatim),
+		body("multipart/form-data; boundary=b"),
+	},
 	{jsonLayer, body("application/json")},
 	{named("json sent as a form", jsonLayer).hiding(), body("application/x-www-form-urlencoded")},
 	{xmlLayer, body("application/xml")},

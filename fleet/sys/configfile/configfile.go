@@ -52,7 +52,8 @@ func Parse(path string, b []byte, v any, check func() error) error {
 	if err == nil || !errors.As(err, &e) {
 		return err
 	}
-	return fleet.NewError(fleet.ErrInvalid, e.Field, "%s:%d: %s: %s", path, lineOf(b, e.Field), oneLine(e.Field), oneLine(e.Message))
+	return fleet.NewError(fleet.ErrInvalid, e.Field, "%s:%d: %s: %s", path, lineOf(b, e.Field), oneLine(e.Field),
+		oneLine(e.Message))
 }
 
 // decode turns the decoder's panics on unusual syntax (explicit tags, for one) into errors.

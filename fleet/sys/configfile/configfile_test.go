@@ -33,7 +33,10 @@ func TestLoad_AllTypes(t *testing.T) {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	want := config{Name: "edge 1", Timeout: 90 * time.Second, Listen: []string{"127.0.0.1:1", "[::1]:2"}, Labels: map[string]string{"a": "b"}}
+	want := config{
+		Name: "edge 1", Timeout: 90 * time.Second, Listen: []string{"127.0.0.1:1", "[::1]:2"},
+		Labels: map[string]string{"a": "b"},
+	}
 	want.WAF.Paranoia, want.WAF.Strict = 2, true
 	var got config
 	if err := configfile.Load(path, &got, noCheck); err != nil {
@@ -118,7 +121,8 @@ func TestParse_LocatesCheckErrors(t *testing.T) {
 func TestLoad_UnreadableFile(t *testing.T) {
 	var c config
 	missing := filepath.Join(t.TempDir(), "none.yaml")
-	if err := configfile.Load(missing, &c, noCheck); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), missing) {
+	if err := configfile.Load(missing, &c, noCheck); !errors.Is(err, fleet.ErrInvalid) ||
+		!strings.Contains(err.Error(), missing) {
 		t.Errorf("got %v, want ErrInvalid with the path", err)
 	}
 	if err := configfile.Load(t.TempDir(), &c, noCheck); !errors.Is(err, fleet.ErrInvalid) {
@@ -134,7 +138,9 @@ func TestLoad_UnreadableFile(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, s := range []string{"name: a\nwaf:\n  paranoia: 1\n", "a: &a [*a]", "name: !!binary x", "? {}\n: x", "name: |\n  a\n", "<<: {name: a}"} {
+	for _, s := range []string{
+		"name: a\nwaf:\n  paranoia: 1\n", "a: &a [*a]", "name: !!binary x", "? {}\n: x", "name: |\n  a\n", "<<: {name: a}",
+	} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -96,7 +96,8 @@ func TestGroup_ComponentsOutliveStartContext(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		if ctx.Err() == nil || stopped {
-			t.Errorf("got group context error %v and stopped = %v, want a canceled context and a running component", ctx.Err(), stopped)
+			t.Errorf("got group context error %v and stopped = %v, want a canceled context and a running component",
+				ctx.Err(), stopped)
 		}
 		g.Stop(t.Context())
 		if !stopped || value != "kept" {

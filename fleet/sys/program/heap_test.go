@@ -11,7 +11,9 @@ import (
 )
 
 func TestPercent(t *testing.T) {
-	for live, want := range map[uint64]int{0: 400, 20 << 20: 400, 64 << 20: 400, 128 << 20: 200, 256 << 20: 100, 8 << 30: 100} {
+	for live, want := range map[uint64]int{
+		0: 400, 20 << 20: 400, 64 << 20: 400, 128 << 20: 200, 256 << 20: 100, 8 << 30: 100,
+	} {
 		if got := percent(live); got != want {
 			t.Errorf("percent(%d) = %d, want %d", live, got, want)
 		}

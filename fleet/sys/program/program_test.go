@@ -32,7 +32,10 @@ func TestExecute(t *testing.T) {
 			root.SetErr(&stderr)
 			root.SetArgs(append([]string{}, tc.args...))
 			root.AddCommand(
-				&cobra.Command{Use: "work", Args: program.NoArguments, RunE: func(*cobra.Command, []string) error { stdout.WriteString("done"); return nil }},
+				&cobra.Command{
+					Use: "work", Args: program.NoArguments,
+					RunE: func(*cobra.Command, []string) error { stdout.WriteString("done"); return nil },
+				},
 				&cobra.Command{Use: "conflict", RunE: func(*cobra.Command, []string) error {
 					return fleet.NewError(fleet.ErrConflict, "", "two lines\nin one")
 				}},

@@ -51,7 +51,9 @@ func TestJitter_CoversRange(t *testing.T) {
 func TestBackoff_DoublesUpToLimitAndResets(t *testing.T) {
 	b := retry.NewBackoff(time.Second, 5*time.Second)
 	for range 2 {
-		for i, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 5 * time.Second, 5 * time.Second} {
+		for i, want := range []time.Duration{
+			time.Second, 2 * time.Second, 4 * time.Second, 5 * time.Second, 5 * time.Second,
+		} {
 			if got := b.Next(); got != want {
 				t.Errorf("delay %d = %s, want %s", i, got, want)
 			}

@@ -21,7 +21,8 @@ import (
 func build(t *testing.T, packages ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := testenv.Build(t.Context(), dir, append(packages, "../../../controlplane/cmd/controlplane", ".")...); err != nil {
+	if err := testenv.Build(t.Context(), dir,
+		append(packages, "../../../controlplane/cmd/controlplane", ".")...); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -67,7 +68,10 @@ func TestControlPlaneScenario(t *testing.T) {
 			t.Errorf("check has no samples: %+v", c)
 		}
 	}
-	for _, want := range []string{"etcd", "bare applies", "API writes", "API linearizable reads", "planned transfer worst", "requests failed by a transfer", "failover worst", "restore of the state"} {
+	for _, want := range []string{
+		"etcd", "bare applies", "API writes", "API linearizable reads", "planned transfer worst",
+		"requests failed by a transfer", "failover worst", "restore of the state",
+	} {
 		if !slices.Contains(names, want) {
 			t.Errorf("no check %q in %q\n%s", want, names, stderr)
 		}
@@ -100,8 +104,10 @@ func TestHostsScenario(t *testing.T) {
 		got[c.Name] = c
 	}
 	for _, want := range []string{
-		"certificate lookup p99", "certificate table", "full handshakes relative to crypto/tls", "sessions resumed on the other node", "DNS to HTTPS p50", "DNS to HTTPS p95",
-		"certificate deployed p99", "DNS to HTTPS with broken names p95", "handshake p99 during renewals", "CA orders", "renewals", "certificates renewed", "minimum remaining lifetime",
+		"certificate lookup p99", "certificate table", "full handshakes relative to crypto/tls",
+		"sessions resumed on the other node", "DNS to HTTPS p50", "DNS to HTTPS p95",
+		"certificate deployed p99", "DNS to HTTPS with broken names p95", "handshake p99 during renewals",
+		"CA orders", "renewals", "certificates renewed", "minimum remaining lifetime",
 	} {
 		if c, ok := got[want]; !ok || c.Value <= 0 {
 			t.Errorf("check %q is %+v\n%s", want, c, stderr)
@@ -123,7 +129,8 @@ func TestEventsScenario(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds binaries")
 	}
-	_, stdout, stderr := loadtest(t, build(t), nil, "run", "events", "--smoke", "--only", "spool,sqlite,query", "--dir", t.TempDir(), "-o", "json")
+	_, stdout, stderr := loadtest(t, build(t), nil, "run", "events", "--smoke", "--only", "spool,sqlite,query", "--dir",
+		t.TempDir(), "-o", "json")
 	var rep report.Report
 	if err := json.Unmarshal([]byte(stdout), &rep); err != nil {
 		t.Fatalf("%v\n%s\n%s", err, stdout, stderr)
@@ -143,7 +150,8 @@ func TestScenarios_CountChecksPass(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fleets")
 	}
-	bin := build(t, "../../../controlplane/cmd/fleetctl", "../../../edgenode/cmd/edgenode", "../../../edgenode/cmd/edgesupervisor", "../badnode")
+	bin := build(t, "../../../controlplane/cmd/fleetctl", "../../../edgenode/cmd/edgenode",
+		"../../../edgenode/cmd/edgesupervisor", "../badnode")
 	for _, tc := range []struct {
 		args string
 		// check names a check whose value must be at least minValue.
@@ -156,7 +164,10 @@ func TestScenarios_CountChecksPass(t *testing.T) {
 		{"swarm --smoke", "nodes that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
 		{"leaderkill --smoke --only leased,paused,back-leased", "", 0},
-		{"poison --smoke --only crash,errors,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release", "", 0},
+		{
+			"poison --smoke --only crash,errors,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release",
+			"", 0,
+		},
 	} {
 		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name appears in paths, which fleetctl splits at commas
 			args := append([]string{"run"}, strings.Fields(tc.args)...)
@@ -183,9 +194,11 @@ func TestUpgradeScenario_ReportsWhenInterrupted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a fleet")
 	}
-	bin := build(t, "../../../controlplane/cmd/fleetctl", "../../../edgenode/cmd/edgenode", "../../../edgenode/cmd/edgesupervisor")
+	bin := build(t, "../../../controlplane/cmd/fleetctl", "../../../edgenode/cmd/edgenode",
+		"../../../edgenode/cmd/edgesupervisor")
 	var stdout bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "loadtest"), "run", "upgrade", "--smoke", "--dir", t.TempDir(), "-o", "json")
+	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "loadtest"), "run", "upgrade", "--smoke", "--dir",
+		t.TempDir(), "-o", "json")
 	cmd.Stdout = &stdout
 	progress, err := cmd.StderrPipe()
 	if err == nil {
@@ -227,9 +240,15 @@ func TestCommandLine(t *testing.T) {
 		"unknown scenario":      {[]string{"run", "moon"}, 2, "", "specify one scenario: controlplane, hosts"},
 		"unknown part":          {[]string{"run", "controlplane", "--only", "moon"}, 2, "", `no part "moon"`},
 		"unknown output format": {[]string{"run", "controlplane", "-o", "xml"}, 2, "", "use table or json"},
-		"missing directory":     {[]string{"run", "controlplane", "--only", "etcd", "--dir", "/nowhere"}, 1, "", "choose another --dir"},
-		"help":                  {[]string{"run", "--help"}, 0, "loadtest run controlplane --short -o json", ""},
-		"missing binaries":      {[]string{"run", "controlplane", "--only", "api", "--binaries", "/nowhere"}, 3, "make", "/nowhere/controlplane not found"},
+		"missing directory": {
+			[]string{"run", "controlplane", "--only", "etcd", "--dir", "/nowhere"}, 1, "", "choose another --dir",
+		},
+		"help": {[]string{"run", "--help"}, 0, "loadtest run controlplane --short -o json", ""},
+		"missing binaries": {
+			[]string{"run", "controlplane", "--only", "api", "--binaries", "/nowhere"},
+			3, "make",
+			"/nowhere/controlplane not found",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, stdout, stderr := loadtest(t, bin, nil, tc.args...)

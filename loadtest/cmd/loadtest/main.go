@@ -73,7 +73,8 @@ func newRootCommand() *cobra.Command {
 		Long: "Run load scenarios against the real binaries on this machine and check their results.\n\n" +
 			"Exit codes: 0 if all checks pass, 1 if a check fails or the scenario aborts, 2 for a usage error.",
 	}
-	root.AddCommand(newListCommand(), newRunCommand(), newMemberCommand(), newTLSServerCommand(), newHandshakesCommand(), newChangeCommand(), localfleet.NewPebbleCommand())
+	root.AddCommand(newListCommand(), newRunCommand(), newMemberCommand(), newTLSServerCommand(),
+		newHandshakesCommand(), newChangeCommand(), localfleet.NewPebbleCommand())
 	return root
 }
 
@@ -107,7 +108,8 @@ func newRunCommand() *cobra.Command {
 		Long: "Run a scenario and check its results against their bounds. The report is written to standard output " +
 			"and progress to\n" +
 			"standard error. All child processes exit with this command.",
-		Example: "  loadtest run controlplane\n  loadtest run controlplane --short -o json\n  loadtest run controlplane --only etcd,api\n  loadtest run swarm --nodes 10000\n" +
+		Example: "  loadtest run controlplane\n  loadtest run controlplane --short -o json\n  loadtest run " +
+			"controlplane --only etcd,api\n  loadtest run swarm --nodes 10000\n" +
 			"  loadtest run controlplane --out loadtest/results/controlplane.json",
 		ValidArgsFunction: func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -125,10 +127,12 @@ func newRunCommand() *cobra.Command {
 				return program.Usage(cmd, "%v", err)
 			}
 			if o.Nodes != 0 && (s.name != swarm.Name || o.Nodes < 1 || o.Nodes > swarm.MaxNodes) {
-				return program.Usage(cmd, "--nodes %d: applies only to %s and must be between 1 and %d", o.Nodes, swarm.Name, swarm.MaxNodes)
+				return program.Usage(cmd, "--nodes %d: applies only to %s and must be between 1 and %d", o.Nodes,
+					swarm.Name, swarm.MaxNodes)
 			}
 			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MaxUpgrades) {
-				return program.Usage(cmd, "--upgrades %d: applies only to %s and must be between 1 and %d", o.Upgrades, upgrade.Name, upgrade.MaxUpgrades)
+				return program.Usage(cmd, "--upgrades %d: applies only to %s and must be between 1 and %d", o.Upgrades,
+					upgrade.Name, upgrade.MaxUpgrades)
 			}
 			if o.Baseline != "" && s.name != overload.Name {
 				return program.Usage(cmd, "--baseline applies only to %s", overload.Name)
@@ -152,14 +156,17 @@ func newRunCommand() *cobra.Command {
 	f.StringVar(&out, "out", "", "also write the report to this file, as JSON")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these parts (see 'loadtest list')")
 	f.IntVar(&o.Nodes, "nodes", 0, "number of simulated nodes for swarm (default 1000, or 200 with --short)")
-	f.IntVar(&o.Upgrades, "upgrades", 0, "number of upgrades in each part of upgrade (default 300 with the WAF and 30 without)")
+	f.IntVar(&o.Upgrades, "upgrades", 0,
+		"number of upgrades in each part of upgrade (default 300 with the WAF and 30 without)")
 	f.StringVar(&o.Fleet.Dir, "dir", "", "parent directory for the run's data (default: the system's temporary directory)")
-	f.StringVar(&o.Fleet.Binaries, "binaries", "", "directory of the Edgefleet binaries (default: the directory of this executable)")
+	f.StringVar(&o.Fleet.Binaries, "binaries", "",
+		"directory of the Edgefleet binaries (default: the directory of this executable)")
 	f.StringVar(&o.Baseline, "baseline", "", "directory of binaries from another commit for overload to compare against")
 	f.BoolVar(&o.Fleet.Keep, "keep", false, "keep data and logs after the run")
 	f.StringVar(&o.Profile, "profile", "", "write CPU profiles of members and nodes under load to this directory")
 	// fails only for an unknown flag
-	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("output",
+		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -187,14 +194,18 @@ func runScenario(ctx context.Context, s scenario, o bench.Options) (rep *report.
 	if o.Short {
 		timeout = s.shortTimeout
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fleet.NewError(fleet.ErrTimeout, "", "%s did not finish within %s: the machine may be overloaded or a process may be hung", s.name, timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fleet.NewError(fleet.ErrTimeout, "",
+		"%s did not finish within %s: the machine may be overloaded or a process may be hung", s.name, timeout))
 	defer cancel()
 	e, err := bench.Open(o)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, e.Close()) }()
-	rep = &report.Report{Scenario: s.name, Short: o.Short, Started: time.Now().UTC(), Commit: buildinfo.Version, Machine: report.ThisMachine(e.Dir)}
+	rep = &report.Report{
+		Scenario: s.name, Short: o.Short, Started: time.Now().UTC(), Commit: buildinfo.Version,
+		Machine: report.ThisMachine(e.Dir),
+	}
 	err = s.run(ctx, e, rep)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
@@ -262,7 +273,8 @@ func newMemberCommand() *cobra.Command {
 func newTLSServerCommand() *cobra.Command {
 	var listen, cert, key string
 	cmd := &cobra.Command{
-		Use: "tlsserver", Short: "Run a crypto/tls server that only performs handshakes", Args: program.NoArguments, Hidden: true,
+		Use: "tlsserver", Short: "Run a crypto/tls server that only performs handshakes", Args: program.NoArguments,
+		Hidden:  true,
 		Example: "  loadtest tlsserver --listen 127.0.0.1:8443 --cert tls.crt --key tls.key",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return hosts.ServeTLS(cmd.Context(), listen, cert, key)
@@ -297,7 +309,8 @@ func newHandshakesCommand() *cobra.Command {
 func newChangeCommand() *cobra.Command {
 	var c rules.Change
 	cmd := &cobra.Command{
-		Use: "change", Short: "Change a tenant's rules and wait for the nodes to apply them", Args: program.NoArguments, Hidden: true,
+		Use: "change", Short: "Change a tenant's rules and wait for the nodes to apply them", Args: program.NoArguments,
+		Hidden:  true,
 		Example: "  loadtest change --member 127.0.0.1:8441 --ca ca.crt --token TOKEN --nodes 1000 --number 7",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.Run(cmd.Context(), cmd.OutOrStdout())

@@ -43,7 +43,8 @@ func testValues(t *testing.T, first, second certmagic.Storage) {
 				t.Errorf("Load() = %q, %v, want %q", got, err, value)
 			}
 			info, err := s.Stat(ctx, "values/a")
-			if err != nil || info.Key != "values/a" || !info.IsTerminal || info.Size != int64(len(value)) || info.Modified.IsZero() {
+			if err != nil || info.Key != "values/a" || !info.IsTerminal || info.Size != int64(len(value)) ||
+				info.Modified.IsZero() {
 				t.Errorf("Stat() = %+v, %v", info, err)
 			}
 		}
@@ -110,7 +111,8 @@ func testConcurrentWriters(t *testing.T, first, second certmagic.Storage) {
 	for i, s := range []certmagic.Storage{first, second, first, second} {
 		wg.Go(func() {
 			for n := range 5 {
-				if err := s.Store(t.Context(), "concurrent/x", fmt.Appendf(nil, "value %d from writer %d", n, i)); err != nil {
+				if err := s.Store(t.Context(), "concurrent/x",
+					fmt.Appendf(nil, "value %d from writer %d", n, i)); err != nil {
 					t.Error(err)
 				}
 			}
@@ -119,7 +121,8 @@ func testConcurrentWriters(t *testing.T, first, second certmagic.Storage) {
 	wg.Wait()
 	a, err := first.Load(t.Context(), "concurrent/x")
 	must(t, err)
-	if b, err := second.Load(t.Context(), "concurrent/x"); err != nil || string(a) != string(b) || string(a[:13]) != "4 of writer "+string(a[12]) {
+	if b, err := second.Load(t.Context(), "concurrent/x"); err != nil || string(a) != string(b) ||
+		string(a[:13]) != "4 of writer "+string(a[12]) {
 		t.Errorf("stores disagree on the last write: %q and %q, %v", a, b, err)
 	}
 }

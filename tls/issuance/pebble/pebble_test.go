@@ -75,7 +75,8 @@ func (c *customer) order(ctx context.Context, name fleet.HostName) error {
 	if err != nil {
 		return err
 	}
-	o, err := c.client.NewOrder(ctx, c.account, acme.Order{Profile: pebble.DefaultProfile, Identifiers: []acme.Identifier{{Type: "dns", Value: string(name)}}})
+	o, err := c.client.NewOrder(ctx, c.account,
+		acme.Order{Profile: pebble.DefaultProfile, Identifiers: []acme.Identifier{{Type: "dns", Value: string(name)}}})
 	if err != nil {
 		return fmt.Errorf("new order: %w", err)
 	}
@@ -91,7 +92,8 @@ func (c *customer) order(ctx context.Context, name fleet.HostName) error {
 	for range 2 {
 		pollers.Go(func() error {
 			for pollCtx.Err() == nil {
-				if _, err := c.client.GetOrder(pollCtx, c.account, acme.Order{Location: o.Location}); err != nil && pollCtx.Err() == nil {
+				if _, err := c.client.GetOrder(pollCtx, c.account, acme.Order{Location: o.Location}); err != nil &&
+					pollCtx.Err() == nil {
 					return fmt.Errorf("poll order: %w", err)
 				}
 			}

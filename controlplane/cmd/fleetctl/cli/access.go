@@ -18,7 +18,8 @@ func (a *app) roleCommand() *cobra.Command {
 
 func (a *app) roleList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List roles and their permissions", Example: "  fleetctl role list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List roles and their permissions", Example: "  fleetctl role list", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withScope(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListRoles(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
@@ -33,7 +34,8 @@ func (a *app) roleList() *cobra.Command {
 
 func (a *app) roleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exactArgs("NAME"), Annotations: allowStale(),
+		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exactArgs("NAME"),
+		Annotations:       allowStale(),
 		ValidArgsFunction: firstArg(a.completeRoles),
 		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
 			roles, err := s.ListRoles(cmd.Context(), s.tenant)
@@ -59,8 +61,9 @@ func (a *app) roleShow() *cobra.Command {
 
 func (a *app) roleCreate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
-		Example: "  fleetctl role create responder --permission events:read --permission rules:write",
+		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Example:           "  fleetctl role create responder --permission events:read --permission rules:write",
 	}
 	var in apiv1.RoleCreate
 	permissions := permissionsFlag(cmd, "permission", "permission to grant; repeatable")
@@ -96,7 +99,8 @@ func permissionsFlag(cmd *cobra.Command, name, usage string) func() []fleet.Perm
 
 func (a *app) roleDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Short: "Delete an unassigned custom role", Example: "  fleetctl role delete responder", Args: exactArgs("NAME"),
+		Use: "delete NAME", Short: "Delete an unassigned custom role", Example: "  fleetctl role delete responder",
+		Args:              exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeRoles),
 		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
 			if err := s.DeleteRole(cmd.Context(), s.tenant, fleet.RoleName(args[0]), s.record); err != nil {
@@ -120,7 +124,8 @@ func (a *app) showAccess(p fleet.AccessPolicy) error {
 
 func (a *app) accessShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exactArgs(), Annotations: allowStale(),
+		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			res, err := s.GetAccessPolicy(cmd.Context(), s.record)
 			if err != nil {
@@ -137,9 +142,11 @@ func (a *app) accessSet() *cobra.Command {
 		Long: "Update the access policy. With --two-person-approval, high-risk actions (removing a member, granting\n" +
 			"administrator permissions, changing this policy) wait for a second user's approval. Enabling it\n" +
 			"requires two administrators, and disabling it requires approval.",
-		Example: "  fleetctl access set --two-person-approval --reason 'two administrators from today'\n  fleetctl access set --max-token-days 30",
+		Example: "  fleetctl access set --two-person-approval --reason 'two administrators from today'\n  fleetctl " +
+			"access set --max-token-days 30",
 	}
-	twoPerson := cmd.Flags().Bool("two-person-approval", false, "require a second user's approval for high-risk actions; set to false to disable")
+	twoPerson := cmd.Flags().Bool("two-person-approval", false,
+		"require a second user's approval for high-risk actions; set to false to disable")
 	days := cmd.Flags().Int("max-token-days", 0, "maximum lifetime of a personal token, in days")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var in apiv1.AccessUpdate
@@ -181,14 +188,19 @@ func (a *app) approvalState(ap fleet.Approval) string {
 
 func (a *app) approvalList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List pending and past approval requests", Example: "  fleetctl approval list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List pending and past approval requests", Example: "  fleetctl approval list",
+		Args: exactArgs(), Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListApprovals(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE"}, func(ap fleet.Approval) []any {
-				return []any{ap.ID, a.approvalState(ap), ap.Operation, ap.Requester, ap.Approver, ap.Reason, a.age(ap.CreatedAt)}
+			return printTable(s, items, []string{
+				"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE",
+			}, func(ap fleet.Approval) []any {
+				return []any{
+					ap.ID, a.approvalState(ap), ap.Operation, ap.Requester, ap.Approver, ap.Reason, a.age(ap.CreatedAt),
+				}
 			})
 		}),
 	}
@@ -210,7 +222,8 @@ func (a *app) showApproval(ap fleet.Approval) error {
 
 func (a *app) approvalShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ID", Short: "Show an approval request and its body", Example: "  fleetctl approval show ap-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(),
+		Use: "show ID", Short: "Show an approval request and its body",
+		Example: "  fleetctl approval show ap-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeApprovals),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			res, err := s.GetApproval(cmd.Context(), args[0], s.record)
@@ -224,7 +237,8 @@ func (a *app) approvalShow() *cobra.Command {
 
 func (a *app) approvalDecide(verb, short string) *cobra.Command {
 	return &cobra.Command{
-		Use: verb + " ID", Short: short, Example: "  fleetctl approval " + verb + " ap-0123456789abcdef", Args: exactArgs("ID"),
+		Use: verb + " ID", Short: short, Example: "  fleetctl approval " + verb + " ap-0123456789abcdef",
+		Args:              exactArgs("ID"),
 		ValidArgsFunction: firstArg(a.completeApprovals),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			decide := s.Deny
@@ -246,7 +260,8 @@ func (a *app) approvalDecide(verb, short string) *cobra.Command {
 				return exitCode(fleet.ExitFailure)
 			}
 			if ap.State == fleet.ApprovalApproved {
-				return a.printLine("approval %s is approved; to execute it, %s must rerun the command with the same file", ap.ID, ap.Requester)
+				return a.printLine("approval %s is approved; to execute it, %s must rerun the command with the same file",
+					ap.ID, ap.Requester)
 			}
 			return a.printLine("approval %s is %s", ap.ID, ap.State)
 		}),
@@ -254,13 +269,15 @@ func (a *app) approvalDecide(verb, short string) *cobra.Command {
 }
 
 func (a *app) completeApprovals(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Approval, error) {
-		return s.ListApprovals(ctx, limit)
-	}, func(v fleet.Approval) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Approval, error) {
+			return s.ListApprovals(ctx, limit)
+		}, func(v fleet.Approval) string { return string(v.ID) })
 }
 
 func (a *app) completeRoles(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.Role, error) {
-		return s.ListRoles(ctx, s.tenant, limit)
-	}, func(v apiv1.Role) string { return string(v.Name) })
+	return completeList(cmd, a.scopeSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.Role, error) {
+			return s.ListRoles(ctx, s.tenant, limit)
+		}, func(v apiv1.Role) string { return string(v.Name) })
 }

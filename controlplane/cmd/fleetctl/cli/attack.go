@@ -10,7 +10,8 @@ import (
 )
 
 func (a *app) attackCommand() *cobra.Command {
-	return commandGroup("attack", "View attacks (hits grouped by type, parameter and host, at most 1h apart)", "", a.attackList(), a.attackShow())
+	return commandGroup("attack", "View attacks (hits grouped by type, parameter and host, at most 1h apart)", "",
+		a.attackList(), a.attackShow())
 }
 
 func (a *app) attackList() *cobra.Command {
@@ -44,8 +45,13 @@ func (a *app) attackList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printTable(s, items, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
-			return []any{a.age(at.Last), roundDuration(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits, at.Blocked, at.ID}
+		return printTable(s, items, []string{
+			"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK",
+		}, func(at fleet.Attack) []any {
+			return []any{
+				a.age(at.Last), roundDuration(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits,
+				at.Blocked, at.ID,
+			}
 		})
 	}
 	return cmd

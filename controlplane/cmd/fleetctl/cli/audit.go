@@ -26,8 +26,9 @@ import (
 )
 
 func (a *app) auditCommand() *cobra.Command {
-	return commandGroup("audit", "View, export and verify the audit log", "Every change is recorded in the audit log. Entries form a hash chain that the control plane signs,\n"+
-		"so modified or removed entries are detectable.",
+	return commandGroup("audit", "View, export and verify the audit log",
+		"Every change is recorded in the audit log. Entries form a hash chain that the control plane signs,\n"+
+			"so modified or removed entries are detectable.",
 		a.auditList(), a.auditVerify(), a.auditExport(), a.auditKey())
 }
 
@@ -46,7 +47,8 @@ func (a *app) auditList() *cobra.Command {
 		Use: "list", Short: "List audit entries, oldest first", Args: exactArgs(), Annotations: allowStale(),
 		Long: "List audit entries, oldest first. Tenants see their own entries. Operators see all entries, or one\n" +
 			"tenant's with --tenant. With --follow and -o json, each entry is printed on one line.",
-		Example: "  fleetctl audit list --newest -n 20\n  fleetctl audit list --object host/shop.example.com --since 7d --all\n  fleetctl audit list --follow",
+		Example: "  fleetctl audit list --newest -n 20\n  fleetctl audit list --object host/shop.example.com --since " +
+			"7d --all\n  fleetctl audit list --follow",
 	}
 	q, times := auditFilterFlags(cmd), a.timeFlags(cmd)
 	f := cmd.Flags()
@@ -127,12 +129,14 @@ func (a *app) printAuditEntry(raw json.RawMessage, e fleet.AuditEntry) error {
 	if a.isJSON() {
 		return write(a.Out, append(raw[:len(raw):len(raw)], '\n'))
 	}
-	return write(a.Out, fmt.Appendf(nil, "%8d  %s  %-24s  %-18s  %s  %s\n", e.Seq, e.Time.UTC().Format(time.RFC3339), sanitize(e.Name), sanitize(e.Operation), sanitize(e.Object), sanitize(e.Reason)))
+	return write(a.Out, fmt.Appendf(nil, "%8d  %s  %-24s  %-18s  %s  %s\n", e.Seq, e.Time.UTC().Format(time.RFC3339),
+		sanitize(e.Name), sanitize(e.Operation), sanitize(e.Object), sanitize(e.Reason)))
 }
 
 func (a *app) auditKey() *cobra.Command {
 	return &cobra.Command{
-		Use: "key [FILE]", Short: "Show the public key that verifies audit exports", Args: maxArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "key [FILE]", Short: "Show the public key that verifies audit exports", Args: maxArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Print the audit public key (Ed25519, PEM), or write it to FILE.\n\n" +
 			"Give auditors the key and its fingerprint over a separate channel. Verifying an export with its\n" +
 			"embedded key does not prove who created it.",
@@ -167,7 +171,8 @@ type auditExporter struct {
 
 func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) error {
 	for {
-		raw, err := p.session.ExportAudit(ctx, client.AuditExport{Tenant: fleet.TenantID(p.tenant), From: max(p.from, 1), To: p.to})
+		raw, err := p.session.ExportAudit(ctx,
+			client.AuditExport{Tenant: fleet.TenantID(p.tenant), From: max(p.from, 1), To: p.to})
 		if err != nil {
 			return err
 		}
@@ -189,12 +194,14 @@ func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) er
 
 func (a *app) auditExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Export audit entries for offline verification", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "export FILE", Short: "Export audit entries for offline verification", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Write audit entries, signed checkpoints and a signed trailer to FILE (mode 0600) as newline-delimited\n" +
 			"JSON. Use - for standard output.\n\n" +
 			"The export is written to FILE.part and renamed when complete. Rerun the command to resume an\n" +
 			"interrupted export. A tenant's export contains only its own entries, each with an inclusion proof.",
-		Example: "  fleetctl audit export audit.ndjson && fleetctl audit verify audit.ndjson --key audit-key.pem\n  fleetctl audit export --from 120001 audit-since.ndjson",
+		Example: "  fleetctl audit export audit.ndjson && fleetctl audit verify audit.ndjson --key audit-key.pem\n  " +
+			"fleetctl audit export --from 120001 audit-since.ndjson",
 	}
 	from := cmd.Flags().Uint64("from", 1, "sequence number of the first entry")
 	to := cmd.Flags().Uint64("to", 0, "sequence number of the last entry (default: the newest)")
@@ -256,7 +263,8 @@ func (p *auditExporter) resume(f *os.File, path string) error {
 			return fleet.Invalid("file", "read %s.part: %v", path, err)
 		}
 		if err := p.verifier.Line(b); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "file", "the partial export %s.part is corrupt: delete it and retry (%v)", path, err)
+			return fleet.NewError(fleet.ErrCorrupt, "file",
+				"the partial export %s.part is corrupt: delete it and retry (%v)", path, err)
 		}
 		at += int64(len(b))
 		if next, _ := p.verifier.Next(); next > 0 {
@@ -284,7 +292,8 @@ func (p *auditExporter) resume(f *os.File, path string) error {
 
 func (a *app) auditVerify() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify [FILE]", Short: "Verify the integrity of the audit log or an export", Args: maxArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "verify [FILE]", Short: "Verify the integrity of the audit log or an export", Args: maxArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Verify that no audit entry was modified, removed, inserted or reordered.\n\n" +
 			"With FILE, verify an export offline. Without FILE, verify the chain on every member and check that\n" +
 			"all members agree. Use --key to check signatures against a trusted key. Without it, the embedded key\n" +
@@ -322,9 +331,11 @@ func (a *app) auditVerify() *cobra.Command {
 }
 
 func formatAuditReport(r audit.Report) string {
-	text := fmt.Sprintf("verified %d audit entries of cluster %s (%d to %d); last hash %s", r.Entries, r.Cluster, r.From, r.To, r.Hash)
+	text := fmt.Sprintf("verified %d audit entries of cluster %s (%d to %d); last hash %s", r.Entries, r.Cluster,
+		r.From, r.To, r.Hash)
 	if r.Tenant != "" {
-		text = fmt.Sprintf("verified %d audit entries of tenant %s in cluster %s (between %d and %d)", r.Entries, r.Tenant, r.Cluster, r.From, r.To)
+		text = fmt.Sprintf("verified %d audit entries of tenant %s in cluster %s (between %d and %d)", r.Entries,
+			r.Tenant, r.Cluster, r.From, r.To)
 	}
 	if !r.Pinned {
 		text += "\nverified with the embedded key: use --key to authenticate the signer"
@@ -347,7 +358,8 @@ func (a *app) readAuditKey(file string) (ed25519.PublicKey, error) {
 			}
 		}
 	}
-	return nil, fleet.Invalid("key", "%s contains no PEM-encoded Ed25519 public key: download it with 'fleetctl audit key'", file)
+	return nil, fleet.Invalid("key",
+		"%s contains no PEM-encoded Ed25519 public key: download it with 'fleetctl audit key'", file)
 }
 
 // memberVerification is the result of verifying one member's audit chain.
@@ -393,7 +405,8 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 		return err
 	}
 	if failed > 0 {
-		return fleet.NewError(fleet.ErrCorrupt, "audit", "audit log verification failed on %d of %d members", failed, len(out))
+		return fleet.NewError(fleet.ErrCorrupt, "audit", "audit log verification failed on %d of %d members",
+			failed, len(out))
 	}
 	return nil
 }

@@ -86,8 +86,10 @@ func tempFile(t *testing.T, name, content string) string {
 func TestAuditExport_VerifiesOffline(t *testing.T) {
 	es := auditChain(t, 5)
 	out := filepath.Join(t.TempDir(), "audit.ndjson")
-	routes := fmt.Sprintf("> GET /v1/audit/export?from=1\n< 200\n%s\n> GET /v1/audit/export?from=3&to=5\n< 200\n%s", exportPart(t, es, 1, 2), exportPart(t, es, 3, 5))
-	if code, stderr := run(t.Context(), t, startAPI(t, routes), &lines{}, "audit", "export", out); code != 0 || stderr != "exported 5 audit entries (1 to 5) to "+out+"\n" {
+	routes := fmt.Sprintf("> GET /v1/audit/export?from=1\n< 200\n%s\n> GET /v1/audit/export?from=3&to=5\n< 200\n%s",
+		exportPart(t, es, 1, 2), exportPart(t, es, 3, 5))
+	if code, stderr := run(t.Context(), t, startAPI(t, routes), &lines{}, "audit", "export", out); code != 0 ||
+		stderr != "exported 5 audit entries (1 to 5) to "+out+"\n" {
 		t.Fatalf("exit code %d: %s", code, stderr)
 	}
 	got, err := os.ReadFile(out)
@@ -100,20 +102,33 @@ func TestAuditExport_VerifiesOffline(t *testing.T) {
 		code int
 		want string
 	}{
-		"trusted key":      {[]string{out, "--key", good}, 0, "verified 5 audit entries of cluster c1 (1 to 5); last hash " + es[4].Hash},
-		"embedded key":     {[]string{out}, 0, "verified with the embedded key"},
-		"wrong key":        {[]string{out, "--key", keyFile(t, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32)))}, 1, "line 1: the export is signed by audit key"},
+		"trusted key": {
+			[]string{out, "--key", good}, 0, "verified 5 audit entries of cluster c1 (1 to 5); last hash " + es[4].Hash,
+		},
+		"embedded key": {[]string{out}, 0, "verified with the embedded key"},
+		"wrong key": {
+			[]string{out, "--key", keyFile(t, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32)))},
+			1,
+			"line 1: the export is signed by audit key",
+		},
 		"invalid key file": {[]string{out, "--key", out}, 1, "contains no PEM-encoded Ed25519 public key"},
-		"modified entry":   {[]string{tempFile(t, "a", strings.Replace(string(got), "tenant/acme", "tenant/evil", 1)), "--key", good}, 1, "line 2: audit entry 1 was changed"},
-		"truncated export": {[]string{tempFile(t, "a", exportPart(t, es, 1, 2)), "--key", good}, 1, "is truncated after entry 2 of 5"},
-		"missing file":     {[]string{out + "x"}, 1, "no such file"},
-		"not an export":    {[]string{tempFile(t, "a", `{"seq":1}`+"\n")}, 1, "line 1: invalid export line"},
+		"modified entry": {
+			[]string{tempFile(t, "a", strings.Replace(string(got), "tenant/acme", "tenant/evil", 1)), "--key", good},
+			1,
+			"line 2: audit entry 1 was changed",
+		},
+		"truncated export": {
+			[]string{tempFile(t, "a", exportPart(t, es, 1, 2)), "--key", good}, 1, "is truncated after entry 2 of 5",
+		},
+		"missing file":  {[]string{out + "x"}, 1, "no such file"},
+		"not an export": {[]string{tempFile(t, "a", `{"seq":1}`+"\n")}, 1, "line 1: invalid export line"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var stdout lines
 			code, stderr := run(t.Context(), t, nil, &stdout, append([]string{"audit", "verify"}, tc.args...)...)
 			if code != tc.code || !strings.Contains(stdout.String()+stderr, tc.want) {
-				t.Errorf("got exit code %d, want %d; got stdout %q and stderr %q, want %q", code, tc.code, stdout.String(), stderr, tc.want)
+				t.Errorf("got exit code %d, want %d; got stdout %q and stderr %q, want %q", code, tc.code,
+					stdout.String(), stderr, tc.want)
 			}
 		})
 	}
@@ -137,19 +152,23 @@ func TestAuditExport_Resumes(t *testing.T) {
 			for from, query := range map[int]string{1: "from=1", 3: "from=3&to=6", 5: "from=5&to=6"} {
 				fmt.Fprintf(&routes, "\n> GET /v1/audit/export?%s\n< 200\n%s", query, exportPart(t, es, from, from+1))
 			}
-			if code, stderr := run(t.Context(), t, startAPI(t, routes.String()), &lines{}, "audit", "export", out); code != 0 {
+			if code, stderr := run(t.Context(), t, startAPI(t, routes.String()), &lines{}, "audit", "export",
+				out); code != 0 {
 				t.Fatalf("exit code %d: %s", code, stderr)
 			}
-			if got, err := os.ReadFile(out); err != nil || string(got) != exportPart(t, es, 1, 2)+exportPart(t, es, 3, 4)+exportPart(t, es, 5, 6) {
+			if got, err := os.ReadFile(out); err != nil ||
+				string(got) != exportPart(t, es, 1, 2)+exportPart(t, es, 3, 4)+exportPart(t, es, 5, 6) {
 				t.Errorf("exported file: error %v, content %s", err, got)
 			}
 		})
 	}
 	out := filepath.Join(t.TempDir(), "audit.ndjson")
-	if err := os.WriteFile(out+".part", []byte(strings.Replace(exportPart(t, es, 1, 2), "acme", "evil", 1)), 0o600); err != nil {
+	if err := os.WriteFile(out+".part", []byte(strings.Replace(exportPart(t, es, 1, 2), "acme", "evil", 1)),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, stderr := run(t.Context(), t, startAPI(t, ""), &lines{}, "audit", "export", out); code != fleet.ExitFailure || !strings.Contains(stderr, "is corrupt: delete it") {
+	if code, stderr := run(t.Context(), t, startAPI(t, ""), &lines{}, "audit", "export",
+		out); code != fleet.ExitFailure || !strings.Contains(stderr, "is corrupt: delete it") {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 }
@@ -157,7 +176,8 @@ func TestAuditExport_Resumes(t *testing.T) {
 func TestAuditExport_KeepsOldFileOnFailure(t *testing.T) {
 	es := auditChain(t, 4)
 	out := tempFile(t, "audit.ndjson", "old")
-	routes := "> GET /v1/audit/export?from=1\n< 200\n" + exportPart(t, es, 1, 2) + "\n> GET /v1/audit/export?from=3&to=4\n< 503\n" + `{"status":503,"kind":"unavailable","detail":"no leader"}`
+	routes := "> GET /v1/audit/export?from=1\n< 200\n" + exportPart(t, es, 1, 2) +
+		"\n> GET /v1/audit/export?from=3&to=4\n< 503\n" + `{"status":503,"kind":"unavailable","detail":"no leader"}`
 	if code, _ := run(t.Context(), t, startAPI(t, routes), &lines{}, "audit", "export", out); code != fleet.ExitFailure {
 		t.Errorf("exit code %d", code)
 	}
@@ -179,10 +199,22 @@ func TestAuditVerify_ComparesMembers(t *testing.T) {
 		code   int
 		want   string
 	}{
-		"identical chains": {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, es, 1, 2), 0, "m2      2        1     2   " + es[1].Hash[:12] + "  verified"},
-		"diverged chain":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, evil, 1, 2), 1, "chain differs from member m1"},
-		"lagging member":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 422\n" + `{"status":422,"kind":"invalid","detail":"the newest is 1"}`, 1, "the newest is 1"},
-		"truncated part":   {"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + strings.SplitAfter(exportPart(t, es, 1, 2), "\n")[0], 1, "is truncated"},
+		"identical chains": {
+			"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, es, 1, 2), 0,
+			"m2      2        1     2   " + es[1].Hash[:12] + "  verified",
+		},
+		"diverged chain": {
+			"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" + exportPart(t, evil, 1, 2), 1,
+			"chain differs from member m1",
+		},
+		"lagging member": {
+			"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 422\n" +
+				`{"status":422,"kind":"invalid","detail":"the newest is 1"}`, 1, "the newest is 1",
+		},
+		"truncated part": {
+			"> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n" +
+				strings.SplitAfter(exportPart(t, es, 1, 2), "\n")[0], 1, "is truncated",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			second := startAPI(t, tc.second)
@@ -190,12 +222,20 @@ func TestAuditVerify_ComparesMembers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			first := startAPI(t, fmt.Sprintf("> GET /v1/audit?limit=1&newest=true\n< 200\n{\"items\":[%s],\"next\":\"2\"}\n> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n%s", newest, exportPart(t, es, 1, 2)))
-			first.exchanges["GET /v1/cluster"] = []exchange{{status: 200, response: fmt.Sprintf(`{"members":[{"id":"m1","api":%q},{"id":"m2","api":%q}]}`, first.Listener.Addr(), second.Listener.Addr())}}
+			first := startAPI(t,
+				fmt.Sprintf("> GET /v1/audit?limit=1&newest=true\n< 200\n{\"items\":[%s],\"next\":\"2\"}\n> GET /v1/audit/export?consistency=stale&from=1&to=2\n< 200\n%s",
+					newest, exportPart(t, es, 1, 2)))
+			first.exchanges["GET /v1/cluster"] = []exchange{
+				{
+					status: 200, response: fmt.Sprintf(`{"members":[{"id":"m1","api":%q},{"id":"m2","api":%q}]}`,
+						first.Listener.Addr(), second.Listener.Addr()),
+				},
+			}
 			var out lines
 			code, stderr := run(t.Context(), t, first, &out, "audit", "verify")
 			if code != tc.code || !strings.Contains(out.String()+stderr, tc.want) {
-				t.Errorf("got exit code %d, want %d; got stdout %q and stderr %q, want %q", code, tc.code, out.String(), stderr, tc.want)
+				t.Errorf("got exit code %d, want %d; got stdout %q and stderr %q, want %q", code, tc.code, out.String(),
+					stderr, tc.want)
 			}
 		})
 	}
@@ -206,7 +246,9 @@ func TestAuditList_Filters(t *testing.T) {
 < 200
 {"items":[{"seq":9,"time":"2026-11-20T00:00:00Z","name":"token/tok-1","party":"vendor","operation":"host_put","object":"host/a","prev":"p","hash":"h"}]}`
 	var out lines
-	code, stderr := run(t.Context(), t, startAPI(t, routes), &out, "--tenant", "acme", "audit", "list", "--newest", "-n", "7", "--actor", "token/tok-1", "--object", "host/a", "--operation", "host_put", "--request-id", "r1", "--until", "2026-11-21T00:00:00Z")
+	code, stderr := run(t.Context(), t, startAPI(t, routes), &out, "--tenant", "acme", "audit", "list", "--newest",
+		"-n", "7", "--actor", "token/tok-1", "--object", "host/a", "--operation", "host_put", "--request-id", "r1",
+		"--until", "2026-11-21T00:00:00Z")
 	if code != 0 || !strings.Contains(out.String(), "host/a") {
 		t.Errorf("exit code %d: %s %s", code, out.String(), stderr)
 	}
@@ -214,7 +256,9 @@ func TestAuditList_Filters(t *testing.T) {
 
 func TestAuditList_Follow(t *testing.T) {
 	entry := func(seq int, object string) string {
-		return fmt.Sprintf(`{"seq":%d,"time":"2026-11-21T11:00:00Z","name":"token/tok-1","party":"vendor","operation":"host_put","object":"host/%s"}`, seq, object)
+		return fmt.Sprintf(
+			`{"seq":%d,"time":"2026-11-21T11:00:00Z","name":"token/tok-1","party":"vendor","operation":"host_put","object":"host/%s"}`,
+			seq, object)
 	}
 	routes := "> GET /v1/audit?limit=1&newest=true\n< 200\n{\"items\":[" + entry(3, "old") + "]}\n" +
 		"> GET /v1/audit?cursor=3&limit=100\n< 200\n{\"items\":[" + entry(4, "a") + "],\"next\":\"4\"}\n" +
@@ -243,7 +287,8 @@ func TestAuditKey_WritesFile(t *testing.T) {
 	}
 	f := startAPI(t, "> GET /v1/audit/key\n< 200\n"+string(response))
 	path := filepath.Join(t.TempDir(), "k.pem")
-	if code, stderr := run(t.Context(), t, f, &lines{}, "audit", "key", path); code != 0 || !strings.Contains(stderr, "(fingerprint f00)") {
+	if code, stderr := run(t.Context(), t, f, &lines{}, "audit", "key", path); code != 0 ||
+		!strings.Contains(stderr, "(fingerprint f00)") {
 		t.Fatal(code, stderr)
 	}
 	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, der) {

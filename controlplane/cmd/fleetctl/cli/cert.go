@@ -15,7 +15,8 @@ import (
 )
 
 func (a *app) certCommand() *cobra.Command {
-	return commandGroup("cert", "Manage TLS certificates", "", a.certList(), a.certShow(), a.certRenew(), a.certUpload(), a.certRemove(), a.certRevoke(), a.certBudget())
+	return commandGroup("cert", "Manage TLS certificates", "", a.certList(), a.certShow(), a.certRenew(),
+		a.certUpload(), a.certRemove(), a.certRevoke(), a.certBudget())
 }
 
 func (a *app) certList() *cobra.Command {
@@ -47,7 +48,9 @@ func (a *app) certList() *cobra.Command {
 		}
 		return printTable(s, items, header, func(c apiv1.CertificateView) []any {
 			reason, _, _ := strings.Cut(c.Blocked, ":")
-			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason}
+			return []any{
+				c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason,
+			}
 		})
 	}
 	return cmd
@@ -112,7 +115,8 @@ func (a *app) showCert(c apiv1.CertificateView) error {
 	t.row("served by", servedText(c)+" nodes, "+verified)
 	t.row("renewal", a.renewalText(c))
 	if o := c.Order; o != nil {
-		t.row("order", fmt.Sprintf("generation %d by %s, %d attempts failed, next %s", o.Generation, o.Challenge, o.Attempts, a.age(o.NextAttempt)))
+		t.row("order", fmt.Sprintf("generation %d by %s, %d attempts failed, next %s", o.Generation, o.Challenge,
+			o.Attempts, a.age(o.NextAttempt)))
 	}
 	if c.Blocked != "" {
 		t.row("blocked by", c.Blocked)
@@ -160,7 +164,8 @@ func (a *app) revocationText(r fleet.Revocation) string {
 
 func (a *app) certRenew() *cobra.Command {
 	return &cobra.Command{
-		Use: "renew HOST", Short: "Renew a host's certificate now, with a new private key", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "renew HOST", Short: "Renew a host's certificate now, with a new private key", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Renew a host's certificate now, with a new private key, subject to the CA's rate limits.\n" +
 			"The current certificate is served until the new one is deployed.",
 		Example: "  fleetctl cert renew shop.example.com --reason 'wrong chain'",
@@ -173,14 +178,16 @@ func (a *app) certRenew() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return s.report("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
+			return s.report("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'",
+				c.Host, c.Generation)
 		}),
 	}
 }
 
 func (a *app) certRemove() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove HOST", Short: "Remove an uploaded certificate", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "remove HOST", Short: "Remove an uploaded certificate", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Remove an uploaded certificate. It is served until a new certificate has been ordered and issued.\n" +
 			"If ordering is disabled ('fleetctl host set --certificate uploaded' or 'none'), the host loses its\n" +
 			"certificate immediately.",
@@ -209,22 +216,26 @@ func (a *app) certRemove() *cobra.Command {
 		if c.RemovedAt.IsZero() {
 			return a.printLine("certificate of %s removed; the host now has no certificate", c.Host)
 		}
-		return a.printLine("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
+		return a.printLine("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'",
+			c.Host)
 	}
 	return cmd
 }
 
 func (a *app) certRevoke() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revoke HOST", Short: "Replace and revoke a host's certificate", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "revoke HOST", Short: "Replace and revoke a host's certificate", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Replace a host's certificate using a new private key, then revoke the old one at its CA once every\n" +
 			"node serves the replacement. With --now it is revoked immediately, and clients may see TLS errors\n" +
 			"until the replacement is deployed. Revocation cannot be undone.\n\n" +
 			"If a node was compromised, use 'fleetctl group rekey' to replace all certificates of its group.",
-		Example: "  fleetctl cert revoke shop.example.com --reason 'the key was in a public repository'\n  fleetctl cert revoke shop.example.com --cause superseded --reason 'wrong names' --yes",
+		Example: "  fleetctl cert revoke shop.example.com --reason 'the key was in a public repository'\n  fleetctl " +
+			"cert revoke shop.example.com --cause superseded --reason 'wrong names' --yes",
 	}
 	yes := yesFlag(cmd)
-	cause := cmd.Flags().String("cause", string(fleet.RevokeKeyCompromise), "revocation reason published by the CA: key_compromise, superseded, cessation_of_operation or unspecified")
+	cause := cmd.Flags().String("cause", string(fleet.RevokeKeyCompromise),
+		"revocation reason published by the CA: key_compromise, superseded, cessation_of_operation or unspecified")
 	now := cmd.Flags().Bool("now", false, "revoke immediately instead of waiting for the replacement")
 	completeFlag(cmd, "cause", completeWords(fleet.RevocationReasons...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -257,7 +268,8 @@ func (a *app) certRevoke() *cobra.Command {
 		if in.Immediate {
 			when = "now"
 		}
-		return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
+		return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'",
+			c.Host, c.Serial, when)
 	}
 	return cmd
 }
@@ -283,7 +295,8 @@ func (a *app) showBudget(b apiv1.CertBudget) error {
 	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "AVAILABLE AT")
 	for _, ca := range b.CAs {
 		name := fleet.CAName(ca.Directory)
-		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders), formatTime(ca.Orders.AvailableAt))
+		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders),
+			formatTime(ca.Orders.AvailableAt))
 		for _, d := range ca.Domains {
 			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), formatTime(d.AvailableAt))
 		}
@@ -298,7 +311,8 @@ func (a *app) showBudget(b apiv1.CertBudget) error {
 		if ca.State == "ok" {
 			continue
 		}
-		if err := a.printLine("%s is %s, next attempt at %s: %s", fleet.CAName(ca.Directory), ca.State, formatTime(ca.Until), ca.Problem); err != nil {
+		if err := a.printLine("%s is %s, next attempt at %s: %s", fleet.CAName(ca.Directory), ca.State,
+			formatTime(ca.Until), ca.Problem); err != nil {
 			return err
 		}
 	}

@@ -44,15 +44,18 @@ days before it expires.`
 
 func (a *app) certUpload() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "upload HOST", Short: "Upload a custom certificate, its chain and its private key", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "upload HOST", Short: "Upload a custom certificate, its chain and its private key",
+		Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long: certUploadLong,
 		Example: `  fleetctl cert upload shop.example.com --cert fullchain.pem --key privkey.pem
   fleetctl cert upload shop.example.com --cert shop.crt --cert ca-bundle.crt --key shop.key
   fleetctl cert upload shop.example.com --cert shop.pfx --password-file password.txt`,
 	}
-	certs := cmd.Flags().StringArray("cert", nil, "`file` with certificates and optionally the private key (PEM, DER or PKCS #12); repeatable")
+	certs := cmd.Flags().StringArray("cert", nil,
+		"`file` with certificates and optionally the private key (PEM, DER or PKCS #12); repeatable")
 	key := cmd.Flags().String("key", "", "`file` with the private key (PEM or DER), unless a --cert file contains it")
-	passwordFile := cmd.Flags().String("password-file", "", "`file` whose first line is the password of a PKCS #12 file; - for standard input")
+	passwordFile := cmd.Flags().String("password-file", "",
+		"`file` whose first line is the password of a PKCS #12 file; - for standard input")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(*certs) == 0 {
 			return usagef(cmd, "--cert is required: name the file with the certificate (PEM, DER or PKCS #12)")
@@ -94,7 +97,9 @@ func (a *app) certUpload() *cobra.Command {
 				return err
 			}
 		}
-		return a.printLine("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
+		return a.printLine(
+			"certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'",
+			c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
 	}
 	return cmd
 }
@@ -126,7 +131,8 @@ func readAsPEM(file, flag string, password func(file string) (string, error)) (s
 	case strings.Contains(text, "-----BEGIN "):
 		return text, nil
 	case bytes.Contains(der[:min(len(der), 32)], []byte(oidSignedData)):
-		return "", fleet.Invalid(flag, "%s is a PKCS #7 file: convert it with 'openssl pkcs7 -inform DER -print_certs -in %[1]s -out chain.pem'", file)
+		return "", fleet.Invalid(flag,
+			"%s is a PKCS #7 file: convert it with 'openssl pkcs7 -inform DER -print_certs -in %[1]s -out chain.pem'", file)
 	}
 	return "", fleet.Invalid(flag, "%s contains no certificate or unencrypted key: use a PEM, DER or PKCS #12 file", file)
 }
@@ -162,8 +168,9 @@ func convertPKCS12(file, flag string, der []byte, password func(file string) (st
 		keyDER, err = x509.MarshalPKCS8PrivateKey(key)
 	}
 	if err != nil {
-		return "", fleet.Invalid(flag, "cannot read the PKCS #12 file %s (%v): export it again with its private key, or convert it with "+
-			"'openssl pkcs12 -legacy -nodes -in %[1]s -out combined.pem'", file, err)
+		return "", fleet.Invalid(flag,
+			"cannot read the PKCS #12 file %s (%v): export it again with its private key, or convert it with "+
+				"'openssl pkcs12 -legacy -nodes -in %[1]s -out combined.pem'", file, err)
 	}
 	return certificatesToPEM(cert) + certificatesToPEM(others...) + toPEM("PRIVATE KEY", keyDER), nil
 }
@@ -191,7 +198,8 @@ func (a *app) certPassword(cmd *cobra.Command, file, passwordFile string) (strin
 	}
 	tty, ok := a.In.(*os.File)
 	if !ok || !isTerminal(tty) {
-		return "", usagef(cmd, "%s is a password-protected PKCS #12 file: use --password-file or set %s", file, envCertPassword)
+		return "", usagef(cmd, "%s is a password-protected PKCS #12 file: use --password-file or set %s", file,
+			envCertPassword)
 	}
 	fd := int(tty.Fd())
 	state, err := term.MakeRaw(fd)

@@ -62,12 +62,19 @@ func TestCertUpload_PKCS12(t *testing.T) {
 		env, stdin, want string
 	}{
 		"password from the environment": {flags: []string{"--cert", file}, env: pfxPassword, want: "uploaded (generation"},
-		"password from standard input":  {flags: []string{"--cert", file, "--password-file", "-"}, env: "ignored", stdin: pfxPassword + "\r\n", want: "uploaded (generation"},
-		"no password":                   {flags: []string{"--cert", file}, want: "use --password-file or set FLEETCTL_CERT_PASSWORD"},
-		"wrong password":                {flags: []string{"--cert", file}, env: "wrong", want: "incorrect password"},
-		"missing password file":         {flags: []string{"--cert", file, "--password-file", file + ".none"}, want: "no such file"},
-		"truncated file":                {flags: []string{"--cert", file + ".cut"}, want: "cannot read the PKCS #12 file"},
-		"unknown format":                {flags: []string{"--cert", "cli_test.go"}, want: "use a PEM, DER or PKCS #12 file"},
+		"password from standard input": {
+			flags: []string{"--cert", file, "--password-file", "-"}, env: "ignored", stdin: pfxPassword + "\r\n",
+			want: "uploaded (generation",
+		},
+		"no password": {
+			flags: []string{"--cert", file}, want: "use --password-file or set FLEETCTL_CERT_PASSWORD",
+		},
+		"wrong password": {flags: []string{"--cert", file}, env: "wrong", want: "incorrect password"},
+		"missing password file": {
+			flags: []string{"--cert", file, "--password-file", file + ".none"}, want: "no such file",
+		},
+		"truncated file": {flags: []string{"--cert", file + ".cut"}, want: "cannot read the PKCS #12 file"},
+		"unknown format": {flags: []string{"--cert", "cli_test.go"}, want: "use a PEM, DER or PKCS #12 file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := map[string]string{
@@ -77,7 +84,8 @@ func TestCertUpload_PKCS12(t *testing.T) {
 			var out strings.Builder
 			cli.Run(t.Context(), cli.Options{
 				Args: append([]string{"cert", "upload", "shop.example.com"}, tc.flags...),
-				In:   strings.NewReader(tc.stdin), Out: &out, Err: &out, Getenv: func(k string) string { return env[k] }, Now: noon,
+				In:   strings.NewReader(tc.stdin), Out: &out, Err: &out,
+				Getenv: func(k string) string { return env[k] }, Now: noon,
 			})
 			if !strings.Contains(out.String(), tc.want) {
 				t.Errorf("got %q, want %q", out.String(), tc.want)
@@ -91,7 +99,8 @@ func TestCertUpload_PromptsWithoutEcho(t *testing.T) {
 	screen, tty := terminal(t)
 	code := make(chan int, 1)
 	go func() {
-		code <- runOnTerminal(t.Context(), t, api, tty, "cert", "upload", "shop.example.com", "--tenant", "acme", "--cert", file)
+		code <- runOnTerminal(t.Context(), t, api, tty, "cert", "upload", "shop.example.com", "--tenant",
+			"acme", "--cert", file)
 	}()
 	await(t, screen, "Password for ")
 	if _, err := screen.WriteString(pfxPassword + "\r"); err != nil {

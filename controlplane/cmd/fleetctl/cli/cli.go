@@ -122,7 +122,8 @@ func (a *app) globalFlags(root *cobra.Command) {
 	f.StringVar(&a.flags.cacert, "cacert", "", "file with the API's CA certificate (PEM)")
 	f.StringVar(&a.flags.context, "context", "", "name of the context to use")
 	f.StringVar(&a.flags.tenant, "tenant", "", "tenant ID (implied by a customer token)")
-	f.StringVar(&a.flags.key, "idempotency-key", "", "key from an earlier error, to safely retry a change whose outcome is unknown")
+	f.StringVar(&a.flags.key, "idempotency-key", "",
+		"key from an earlier error, to safely retry a change whose outcome is unknown")
 	f.StringVar(&a.flags.reason, "reason", "", "reason for the change, recorded in the audit log")
 	f.BoolVar(&a.flags.stale, "stale", false, "allow any member to serve reads from its local state, even without a leader")
 	f.DurationVar(&a.flags.maxAge, "max-age", 0, "maximum staleness of a read, such as 10s (implies --stale)")
@@ -159,7 +160,8 @@ func commandGroup(use, short, long string, subs ...*cobra.Command) *cobra.Comman
 
 func (a *app) whoamiCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami", Args: exactArgs(), Annotations: allowStale(),
+		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami",
+		Args: exactArgs(), Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			w, err := s.Whoami(cmd.Context(), s.record)
 			if err != nil {
@@ -236,7 +238,8 @@ func (a *app) confirm(cmd *cobra.Command, yes bool, action, name string) error {
 
 // confirmRules prompts before a bulk change to a tenant's rules.
 func (a *app) confirmRules(cmd *cobra.Command, yes bool, tenant fleet.TenantID) error {
-	return a.prompt(cmd, yes, "this may delete rules of tenant "+sanitize(string(tenant))+" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
+	return a.prompt(cmd, yes, "this may delete rules of tenant "+sanitize(string(tenant))+
+		" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
 }
 
 func (a *app) prompt(cmd *cobra.Command, yes bool, warning, name string) error {

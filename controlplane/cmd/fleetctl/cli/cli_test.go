@@ -30,7 +30,8 @@ func run(ctx context.Context, t *testing.T, f *fakeAPI, out *lines, args ...stri
 	}
 	var errs bytes.Buffer
 	code = cli.Run(ctx, cli.Options{
-		Args: args, In: strings.NewReader(""), Out: out, Err: &errs, Getenv: func(k string) string { return env[k] }, Now: noon,
+		Args: args, In: strings.NewReader(""), Out: out, Err: &errs, Getenv: func(k string) string { return env[k] },
+		Now: noon,
 	})
 	return code, errs.String()
 }
@@ -87,7 +88,8 @@ func TestEventTail_Reconnects(t *testing.T) {
 			if code != fleet.ExitInterrupted {
 				t.Errorf("exit code %d, want %d", code, fleet.ExitInterrupted)
 			}
-			if want := "the API ended the stream; reconnecting"; !strings.Contains(stderr, want) || strings.Count(stderr, "\n") != 1 {
+			if want := "the API ended the stream; reconnecting"; !strings.Contains(stderr, want) ||
+				strings.Count(stderr, "\n") != 1 {
 				t.Errorf("stderr is %q, want one line with %q", stderr, want)
 			}
 			if diff := cmp.Diff(strings.Join(test.want, "\n")+"\n", out.String()); diff != "" {
@@ -123,7 +125,8 @@ func TestHostWait_InterruptIsSilent(t *testing.T) {
 
 func TestRun_ListsUnreachableAddresses(t *testing.T) {
 	code, stderr := run(t.Context(), t, nil, &lines{}, "whoami", "--addr", "127.0.0.1:1,https://127.0.0.1:2")
-	if code != fleet.ExitFailure || !strings.Contains(stderr, "the API at https://127.0.0.1:1, https://127.0.0.1:2 cannot be reached") {
+	if code != fleet.ExitFailure ||
+		!strings.Contains(stderr, "the API at https://127.0.0.1:1, https://127.0.0.1:2 cannot be reached") {
 		t.Errorf("exit code %d, stderr %q", code, stderr)
 	}
 }
@@ -206,7 +209,8 @@ func TestCommands_HaveValidExamples(t *testing.T) {
 			matches++
 			for word := range strings.FieldsSeq(call) {
 				flag, isFlag := strings.CutPrefix(word, "--")
-				if flag, _, _ = strings.Cut(flag, "="); isFlag && c.Flags().Lookup(flag) == nil && c.InheritedFlags().Lookup(flag) == nil {
+				if flag, _, _ = strings.Cut(flag, "="); isFlag && c.Flags().Lookup(flag) == nil &&
+					c.InheritedFlags().Lookup(flag) == nil {
 					t.Errorf("%s has no flag --%s, but its example uses it: %s", name, flag, call)
 				}
 			}

@@ -16,7 +16,8 @@ import (
 )
 
 func (a *app) clusterCommand() *cobra.Command {
-	return commandGroup("cluster", "Manage the control plane cluster", "", a.clusterStatus(), a.clusterMembers(), a.clusterCheck(), a.clusterAdd(), a.clusterJoinToken(), a.clusterRemove(),
+	return commandGroup("cluster", "Manage the control plane cluster", "", a.clusterStatus(), a.clusterMembers(),
+		a.clusterCheck(), a.clusterAdd(), a.clusterJoinToken(), a.clusterRemove(),
 		a.clusterTransferLeader(), a.clusterSnapshot(), a.clusterBackups(), a.clusterIncarnation(), a.clusterKEK())
 }
 
@@ -86,7 +87,8 @@ func logFormat(c apiv1.ClusterStatus) string {
 
 func (a *app) clusterCheck() *cobra.Command {
 	return &cobra.Command{
-		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 on failure", Example: "  fleetctl cluster check", Args: exactArgs(),
+		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 on failure",
+		Example: "  fleetctl cluster check", Args: exactArgs(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			checks, err := s.CheckCluster(cmd.Context(), s.record)
 			if err != nil {
@@ -115,12 +117,14 @@ func (a *app) showChecks(s *session, checks []fleet.Check) error {
 func (a *app) clusterJoinToken() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "join-token", Short: "Create a single-use join token for a member", Args: exactArgs(),
-		Long:    "Create a single-use join token for a member. The token is shown only once and is the only text\nwritten to standard output.",
+		Long: "Create a single-use join token for a member. The token is shown only once and is the only " +
+			"text\nwritten to standard output.",
 		Example: "  fleetctl cluster join-token --ttl 5m",
 	}
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.createJoinToken(cmd, apiv1.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl, "start the new member with 'controlplane join'")
+		return a.createJoinToken(cmd, apiv1.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl,
+			"start the new member with 'controlplane join'")
 	}
 	return cmd
 }
@@ -221,7 +225,8 @@ func (a *app) clusterMembers() *cobra.Command {
 }
 
 func (a *app) showMembers(members []apiv1.MemberStatus) error {
-	t := newTable(a.Out, "MEMBER", "REGION", "ROLE", "SUFFRAGE", "HEALTH", "CONTACT", "BEHIND", "TERM", "API", "RAFT", "DNS", "FORMAT", "SOFTWARE")
+	t := newTable(a.Out, "MEMBER", "REGION", "ROLE", "SUFFRAGE", "HEALTH", "CONTACT", "BEHIND", "TERM", "API", "RAFT",
+		"DNS", "FORMAT", "SOFTWARE")
 	for _, m := range members {
 		role, health, contact, behind, term := "follower", "-", "-", "-", "-"
 		if m.Leader {
@@ -238,7 +243,8 @@ func (a *app) showMembers(members []apiv1.MemberStatus) error {
 				}
 			}
 		}
-		t.row(m.ID, m.Region, role, m.Suffrage, health, contact, behind, term, m.API, m.Raft, m.DNS, max(1, m.Format), m.Software)
+		t.row(m.ID, m.Region, role, m.Suffrage, health, contact, behind, term, m.API, m.Raft, m.DNS,
+			max(1, m.Format), m.Software)
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -253,7 +259,8 @@ func (a *app) showMembers(members []apiv1.MemberStatus) error {
 
 func (a *app) clusterAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member", Args: exactArgs("MEMBER"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member",
+		Args: exactArgs("MEMBER"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Create a single-use join token for a new member and print the commands to run on its machine. The\n" +
 			"member joins as a nonvoter and is promoted once it is stable and caught up. Only the token is written\n" +
 			"to standard output.",
@@ -285,13 +292,16 @@ func (a *app) clusterAdd() *cobra.Command {
 		api := "HOST:8440"
 		for i, m := range members {
 			if m.ID == id {
-				return fleet.NewError(fleet.ErrConflict, "member", "member %s already exists: to replace it, run 'fleetctl cluster remove %s' first", id, id)
+				return fleet.NewError(fleet.ErrConflict, "member",
+					"member %s already exists: to replace it, run 'fleetctl cluster remove %s' first", id, id)
 			}
 			if i == 0 || m.Leader { // prefer the leader, which is known to be running
 				api = m.API
 			}
 		}
-		if err := a.createJoinToken(cmd, apiv1.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
+		if err := a.createJoinToken(cmd, apiv1.JoinTokenCreate{
+			Kind: fleet.JoinMember, Region: fleet.RegionName(*region),
+		}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
 			return err
 		}
 		a.notef("# with %s, an empty data_dir, and a copy of the key-encryption key at kek_file", settings)
@@ -303,8 +313,9 @@ func (a *app) clusterAdd() *cobra.Command {
 }
 
 func (a *app) clusterKEK() *cobra.Command {
-	return commandGroup("kek", "Manage the key-encryption key", "The key-encryption key (KEK) encrypts every secret in the replicated state. It is stored in a file on\n"+
-		"each member and is never included in backups.",
+	return commandGroup("kek", "Manage the key-encryption key",
+		"The key-encryption key (KEK) encrypts every secret in the replicated state. It is stored in a file on\n"+
+			"each member and is never included in backups.",
 		a.clusterKEKShow(), a.clusterKEKRotate())
 }
 
@@ -347,7 +358,8 @@ func (a *app) clusterKEKRotate() *cobra.Command {
 func (a *app) showKEK(k apiv1.KEKStatus) error {
 	rest := "no secrets await re-encryption"
 	if k.Waiting > 0 {
-		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting, strings.Join(k.Needed, ", "))
+		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting,
+			strings.Join(k.Needed, ", "))
 	}
 	if err := a.printLine("%s is active; %s", k.ActiveKey, rest); err != nil {
 		return err
@@ -406,16 +418,18 @@ func (a *app) showBackups(b fleet.BackupStatus) error {
 }
 
 func (a *app) completeMembers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
-		return s.ListMembers(ctx, limit)
-	}, func(v apiv1.MemberStatus) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
+			return s.ListMembers(ctx, limit)
+		}, func(v apiv1.MemberStatus) string { return string(v.ID) })
 }
 
 // completeRegions completes member regions.
 func (a *app) completeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	names, directive := completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
-		return s.ListMembers(ctx, limit)
-	}, func(v apiv1.MemberStatus) string { return string(v.Region) })
+	names, directive := completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {
+			return s.ListMembers(ctx, limit)
+		}, func(v apiv1.MemberStatus) string { return string(v.Region) })
 	slices.Sort(names)
 	return slices.Compact(names), directive
 }

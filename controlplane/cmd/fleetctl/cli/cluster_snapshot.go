@@ -20,8 +20,9 @@ import (
 )
 
 func (a *app) clusterSnapshot() *cobra.Command {
-	return commandGroup("snapshot", "Save, inspect and restore control plane snapshots", "A snapshot is a file with the complete control plane state. Its private keys are encrypted, so a restore\n"+
-		"requires the key-encryption key.",
+	return commandGroup("snapshot", "Save, inspect and restore control plane snapshots",
+		"A snapshot is a file with the complete control plane state. Its private keys are encrypted, so a restore\n"+
+			"requires the key-encryption key.",
 		a.snapshotSave(), a.snapshotInspect(), a.snapshotRestore())
 }
 
@@ -46,7 +47,8 @@ func (a *app) snapshotSave() *cobra.Command {
 			if a.isJSON() {
 				return a.printValue(e)
 			}
-			return a.printLine("saved %s: cluster %s, incarnation %d, index %d, state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
+			return a.printLine("saved %s: cluster %s, incarnation %d, index %d, state hash %s", args[0], e.Cluster,
+				e.Incarnation, e.Index, e.StateHash)
 		}),
 	}
 }
@@ -78,7 +80,8 @@ func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelo
 
 func (a *app) snapshotInspect() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect FILE", Short: "Verify a snapshot and show its metadata", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "inspect FILE", Short: "Verify a snapshot and show its metadata", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Verify a snapshot's checksum and show its metadata. This command works offline and does not check the\n" +
 			"key-encryption key. Exits 1 if the snapshot is corrupt.",
 		Example: "  fleetctl cluster snapshot inspect edgefleet.snapshot",
@@ -142,14 +145,16 @@ const restoreLong = "Restore tenants, hosts, rules and node groups from a snapsh
 
 func (a *app) snapshotRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore FILE", Short: "Restore a snapshot into a running cluster", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles, Long: restoreLong,
+		Use: "restore FILE", Short: "Restore a snapshot into a running cluster", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles, Long: restoreLong,
 		Example: "  fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key",
 	}
 	recovery := recoveryKeyFlag(cmd)
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *recovery == "" {
-			return usagef(cmd, "--recovery-key is required: nodes follow a new incarnation only if the recovery key signed it")
+			return usagef(cmd,
+				"--recovery-key is required: nodes follow a new incarnation only if the recovery key signed it")
 		}
 		f, err := openSnapshot(args[0])
 		if err != nil {
@@ -169,13 +174,16 @@ func (a *app) snapshotRestore() *cobra.Command {
 			return err
 		}
 		if c.ID != e.Cluster {
-			return fleet.NewError(fleet.ErrConflict, "file", "the snapshot belongs to cluster %s, not %s: to rebuild a cluster on an empty machine, use 'controlplane init --from-snapshot'", e.Cluster, c.ID)
+			return fleet.NewError(fleet.ErrConflict, "file",
+				"the snapshot belongs to cluster %s, not %s: to rebuild a cluster on an empty machine, use "+
+					"'controlplane init --from-snapshot'", e.Cluster, c.ID)
 		}
 		signed, err := a.signIncarnation(*recovery, c.Cluster, max(c.Incarnation, e.Incarnation)+1)
 		if err != nil {
 			return err
 		}
-		if err := a.confirm(cmd, *yes, fmt.Sprintf("restoring index %d (taken %s) in cluster", e.Index, a.age(e.Time)), string(c.ID)); err != nil {
+		if err := a.confirm(cmd, *yes, fmt.Sprintf("restoring index %d (taken %s) in cluster", e.Index, a.age(e.Time)),
+			string(c.ID)); err != nil {
 			return err
 		}
 		return a.uploadSnapshot(cmd.Context(), s, f, signed)
@@ -193,7 +201,9 @@ func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed
 	if err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
-	rec, err := s.RestoreSnapshot(ctx, client.SnapshotRestore{Snapshot: f, Size: size, SHA256: sum.Sum(nil), Statement: signed}, s.record)
+	rec, err := s.RestoreSnapshot(ctx, client.SnapshotRestore{
+		Snapshot: f, Size: size, SHA256: sum.Sum(nil), Statement: signed,
+	}, s.record)
 	var pending *apiv1.PendingApprovalError
 	if errors.As(err, &pending) {
 		a.notef("after approval, rerun this command with the same file")
@@ -201,11 +211,14 @@ func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed
 	if err != nil {
 		return err
 	}
-	return s.report("state restored as incarnation %d; nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
+	return s.report(
+		"state restored as incarnation %d; nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl "+
+			"ruleset status'", rec.Number)
 }
 
 func recoveryKeyFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("recovery-key", "", "file with the recovery key from 'controlplane init'; used locally and never sent")
+	return cmd.Flags().String("recovery-key", "",
+		"file with the recovery key from 'controlplane init'; used locally and never sent")
 }
 
 // signIncarnation signs an incarnation statement with the recovery key at path.
@@ -218,33 +231,38 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 	if err != nil {
 		return fleet.SignedIncarnation{}, err
 	}
-	return manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: number, ManifestKeys: c.ManifestKeys, Time: a.Now().UTC()}, key)
+	return manifest.SignIncarnation(manifest.Incarnation{
+		Cluster: c.ID, Number: number, ManifestKeys: c.ManifestKeys, Time: a.Now().UTC(),
+	}, key)
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {
-	return commandGroup("incarnation", "Manage cluster incarnations", "Each restore starts a new incarnation. Nodes order manifests by incarnation and generation, and accept a\n"+
-		"new incarnation only with a statement signed by the recovery key.",
+	return commandGroup("incarnation", "Manage cluster incarnations",
+		"Each restore starts a new incarnation. Nodes order manifests by incarnation and generation, and accept a\n"+
+			"new incarnation only with a statement signed by the recovery key.",
 		a.incarnationList(), a.incarnationStart())
 }
 
 func (a *app) incarnationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List incarnations after the first", Example: "  fleetctl cluster incarnation list",
+		Args: exactArgs(), Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListIncarnations(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "STARTED"}, func(r fleet.IncarnationRecord) []any {
-				from, signed := "", "no (not accepted by nodes)"
-				if r.Snapshot != nil {
-					from = fmt.Sprintf("index %d of incarnation %d", r.Snapshot.Index, r.Snapshot.Incarnation)
-				}
-				if r.Statement != nil {
-					signed = "yes"
-				}
-				return []any{r.Number, r.From, r.Cause, from, signed, a.age(r.CreatedAt)}
-			})
+			return printTable(s, items, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "STARTED"},
+				func(r fleet.IncarnationRecord) []any {
+					from, signed := "", "no (not accepted by nodes)"
+					if r.Snapshot != nil {
+						from = fmt.Sprintf("index %d of incarnation %d", r.Snapshot.Index, r.Snapshot.Incarnation)
+					}
+					if r.Statement != nil {
+						signed = "yes"
+					}
+					return []any{r.Number, r.From, r.Cause, from, signed, a.age(r.CreatedAt)}
+				})
 		}),
 	}
 }

@@ -40,7 +40,10 @@ func perArg(fns ...cobra.CompletionFunc) cobra.CompletionFunc {
 const completeLimit = 100
 
 // completeList completes the names of the objects that list returns. On error it returns no completions.
-func completeList[T any](cmd *cobra.Command, connect connectFunc, list func(context.Context, *session, client.Option) ([]T, error), name func(T) string) ([]string, cobra.ShellCompDirective) {
+func completeList[T any](
+	cmd *cobra.Command, connect connectFunc, list func(context.Context, *session, client.Option) ([]T, error),
+	name func(T) string,
+) ([]string, cobra.ShellCompDirective) {
 	s, err := connect(cmd)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError

@@ -22,7 +22,8 @@ const contextLong = "A context is a named set of connection settings: addresses,
 	"The file is rejected if it contains a token and other users can access it."
 
 func (a *app) contextCommand() *cobra.Command {
-	return commandGroup("context", "Manage connection contexts", contextLong, a.contextList(), a.contextUse(), a.contextSet(), a.contextDelete(), a.contextShow())
+	return commandGroup("context", "Manage connection contexts", contextLong, a.contextList(), a.contextUse(),
+		a.contextSet(), a.contextDelete(), a.contextShow())
 }
 
 // redactedToken identifies the context's token without revealing its secret.
@@ -65,7 +66,8 @@ func (a *app) contextList() *cobra.Command {
 
 func (a *app) contextUse() *cobra.Command {
 	return &cobra.Command{
-		Use: "use NAME", Short: "Switch the current context", Example: "  fleetctl context use production", Args: exactArgs("NAME"),
+		Use: "use NAME", Short: "Switch the current context", Example: "  fleetctl context use production",
+		Args:              exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(args[0], func(c *config) { c.Current = args[0] }, "switched to context %s")
@@ -107,7 +109,8 @@ func (a *app) changeConfig(name string, change func(*config), done string) error
 func (a *app) contextSet() *cobra.Command {
 	return &cobra.Command{
 		Use: "set NAME", Short: "Create or update a context from the global flags",
-		Long:    "Create or update a context. Only the global flags that you specify are changed. The first context\nbecomes the current context.",
+		Long: "Create or update a context. Only the global flags that you specify are changed. The first " +
+			"context\nbecomes the current context.",
 		Example: "  fleetctl context set production --addr 10.0.0.1:8440,10.0.0.2:8440 --cacert api-ca.crt --token-file token",
 		Args:    exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -143,7 +146,8 @@ func (a *app) contextSet() *cobra.Command {
 
 func (a *app) contextShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [NAME]", Short: "Show a context (default: the current context)", Example: "  fleetctl context show", Args: maxArgs("NAME"),
+		Use: "show [NAME]", Short: "Show a context (default: the current context)", Example: "  fleetctl context show",
+		Args:              maxArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := a.loadConfig()
@@ -162,7 +166,9 @@ func (a *app) contextShow() *cobra.Command {
 				return fleet.NewError(fleet.ErrNotFound, "context", "context %q not found: see 'fleetctl context list'", name)
 			}
 			if a.isJSON() {
-				return a.printValue(map[string]any{"name": name, "addr": s.Addr, "cacert": s.CACert, "token": s.redactedToken(), "tenant": s.Tenant})
+				return a.printValue(map[string]any{
+					"name": name, "addr": s.Addr, "cacert": s.CACert, "token": s.redactedToken(), "tenant": s.Tenant,
+				})
 			}
 			t := newTable(a.Out)
 			t.row("name", name)

@@ -9,7 +9,8 @@ import (
 )
 
 func (a *app) dnsCommand() *cobra.Command {
-	return commandGroup("dns", "Inspect the edge DNS zone and its name servers", "", commandGroup("zone", "Inspect the edge zone", "", a.zoneShow(), a.zoneCheck()))
+	return commandGroup("dns", "Inspect the edge DNS zone and its name servers", "",
+		commandGroup("zone", "Inspect the edge zone", "", a.zoneShow(), a.zoneCheck()))
 }
 
 func (a *app) zoneShow() *cobra.Command {
@@ -74,7 +75,8 @@ func (a *app) showZone(z apiv1.Zone) error {
 	}
 	for _, s := range z.Sets {
 		if s.Frozen != nil {
-			if err := a.printLine("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Frozen.Since), s.Frozen.Healthy, s.Frozen.Expected); err != nil {
+			if err := a.printLine("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key,
+				a.age(s.Frozen.Since), s.Frozen.Healthy, s.Frozen.Expected); err != nil {
 				return err
 			}
 		}

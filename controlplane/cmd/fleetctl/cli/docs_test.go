@@ -25,7 +25,8 @@ const referenceIntro = `# fleetctl reference
 
 Generated from the code by ` + "`make generate`" + `. Do not edit.
 
-The same text is available from ` + "`fleetctl COMMAND --help`. The daemons (`controlplane`, `edgesupervisor` and `edgenode`)" + `
+The same text is available from ` +
+	"`fleetctl COMMAND --help`. The daemons (`controlplane`, `edgesupervisor` and `edgenode`)" + `
 also accept ` + "`--help`" + `, and their settings are in the [configuration reference](configuration.md).
 `
 

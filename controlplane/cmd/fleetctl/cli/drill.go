@@ -29,13 +29,15 @@ const drillLong = "A drill rehearses a disaster on the running fleet and measure
 	"Results are recorded (see 'fleetctl drill list'). Exits 1 if the drill fails."
 
 func (a *app) drillCommand() *cobra.Command {
-	return commandGroup("drill", "Run disaster recovery drills and measure RTO and RPO", drillLong, a.drillRun(), a.drillList())
+	return commandGroup("drill", "Run disaster recovery drills and measure RTO and RPO", drillLong,
+		a.drillRun(), a.drillList())
 }
 
 func (a *app) drillRun() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "run KIND", Short: "Run a drill: leader-loss, region-loss or restore", Long: drillLong, Args: exactArgs("KIND"),
-		Example:           "  fleetctl drill run restore\n  fleetctl drill run leader-loss\n  fleetctl drill run region-loss --region eu-west\n  fleetctl drill run region-loss --members m2,m3",
+		Example: "  fleetctl drill run restore\n  fleetctl drill run leader-loss\n  fleetctl drill run " +
+			"region-loss --region eu-west\n  fleetctl drill run region-loss --members m2,m3",
 		ValidArgsFunction: firstArg(completeWords(fleet.DrillKinds...)),
 	}
 	var t drillTarget
@@ -113,7 +115,9 @@ func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet
 	d, err := s.StartDrill(ctx, apiv1.DrillCreate{Kind: fleet.DrillRestore})
 	for err == nil && d.State == fleet.DrillRunning {
 		if !retry.Sleep(ctx, 250*time.Millisecond) {
-			return d, fleet.NewError(fleet.ErrTimeout, "timeout", "drill %s did not finish within %s and is still running on the leader: see 'fleetctl drill list'", d.ID, timeout)
+			return d, fleet.NewError(fleet.ErrTimeout, "timeout",
+				"drill %s did not finish within %s and is still running on the leader: see 'fleetctl drill list'", d.ID,
+				timeout)
 		}
 		var now fleet.Drill
 		if now, err = s.GetDrill(ctx, d.ID); errors.Is(err, fleet.ErrUnavailable) || ctx.Err() != nil {
@@ -126,14 +130,20 @@ func restoreDrill(ctx context.Context, s *session, timeout time.Duration) (fleet
 
 func (a *app) drillList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List drill results, oldest first", Example: "  fleetctl drill list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List drill results, oldest first", Example: "  fleetctl drill list", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListDrills(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED"}, func(d fleet.Drill) []any {
-				return []any{d.ID, d.Kind, d.Target, d.State, time.Duration(d.RTO) * time.Millisecond, time.Duration(d.RPO) * time.Millisecond, d.Acknowledged, d.Lost, a.age(d.CreatedAt)}
+			return printTable(s, items, []string{
+				"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED",
+			}, func(d fleet.Drill) []any {
+				return []any{
+					d.ID, d.Kind, d.Target, d.State, time.Duration(d.RTO) * time.Millisecond,
+					time.Duration(d.RPO) * time.Millisecond, d.Acknowledged, d.Lost, a.age(d.CreatedAt),
+				}
 			})
 		}),
 	}
@@ -170,7 +180,8 @@ type lossPlan struct {
 func (t drillTarget) victims(c apiv1.ClusterStatus, kind fleet.DrillKind) ([]string, error) {
 	if kind == fleet.DrillLeaderLoss {
 		if c.Leader == "" {
-			return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "the cluster has no leader: see 'fleetctl cluster status'")
+			return nil, fleet.NewError(fleet.ErrUnavailable, "leader",
+				"the cluster has no leader: see 'fleetctl cluster status'")
 		}
 		return []string{string(c.Leader)}, nil
 	}
@@ -187,12 +198,15 @@ func (t drillTarget) victims(c apiv1.ClusterStatus, kind fleet.DrillKind) ([]str
 	}
 	slices.Sort(regions)
 	if len(named) == 0 {
-		return nil, fleet.NewError(fleet.ErrNotFound, "region", "no member runs in region %s (member regions: %s); check 'region' in the member configuration", t.region, joinComma(slices.Compact(regions)))
+		return nil, fleet.NewError(fleet.ErrNotFound, "region",
+			"no member runs in region %s (member regions: %s); check 'region' in the member configuration", t.region,
+			joinComma(slices.Compact(regions)))
 	}
 	named = slices.Sorted(slices.Values(named))
 	for i, id := range named {
 		if !slices.Contains(joined, id) || i > 0 && named[i-1] == id {
-			return nil, fleet.NewError(fleet.ErrNotFound, "members", "%s must be distinct members of this cluster: see 'fleetctl cluster status'", joinComma(named))
+			return nil, fleet.NewError(fleet.ErrNotFound, "members",
+				"%s must be distinct members of this cluster: see 'fleetctl cluster status'", joinComma(named))
 		}
 	}
 	return named, nil
@@ -240,15 +254,21 @@ func (a *app) planLoss(ctx context.Context, c apiv1.ClusterStatus, kind fleet.Dr
 	case lost && t.allowQuorumLoss:
 		l.losesQuorum, l.addrs = true, all
 	case lost && len(unreachable) > 0:
-		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s while %s is unreachable would lose quorum (%d of %d voters left); restore the unreachable members first", joinComma(ids), joinComma(unreachable), remain, voters)
+		return nil, fleet.NewError(fleet.ErrConflict, "members",
+			"killing %s while %s is unreachable would lose quorum (%d of %d voters left); restore the unreachable members first",
+			joinComma(ids), joinComma(unreachable), remain, voters)
 	case lost:
-		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s would lose quorum (%d of %d voters left); use --lose-majority to proceed", joinComma(ids), remain, voters)
+		return nil, fleet.NewError(fleet.ErrConflict, "members",
+			"killing %s would lose quorum (%d of %d voters left); use --lose-majority to proceed",
+			joinComma(ids), remain, voters)
 	}
 	return l, nil
 }
 
 // runLossDrill kills members while writing markers, and continues until writes are acknowledged again.
-func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, kind fleet.DrillKind, t drillTarget, yes bool) (fleet.Drill, error) {
+func (a *app) runLossDrill(
+	ctx context.Context, cmd *cobra.Command, s *session, kind fleet.DrillKind, t drillTarget, yes bool,
+) (fleet.Drill, error) {
 	c, err := s.GetCluster(ctx, client.ClusterOptions{})
 	if err != nil {
 		return fleet.Drill{}, err
@@ -269,7 +289,9 @@ func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, 
 	if w.survivors, err = client.New(l.options); err != nil {
 		return fleet.Drill{}, err
 	}
-	if w.drill, err = s.StartDrill(ctx, apiv1.DrillCreate{Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum}); err != nil {
+	if w.drill, err = s.StartDrill(ctx, apiv1.DrillCreate{
+		Kind: kind, Target: strings.Join(l.ids, ","), LoseMajority: l.losesQuorum,
+	}); err != nil {
 		return fleet.Drill{}, err
 	}
 	if err := w.run(ctx); err != nil {
@@ -327,7 +349,8 @@ func (w *markerWriter) run(ctx context.Context) error {
 // crash kills a member or, with check, only verifies that it would accept the request. A member that dies before it
 // responds counts as killed.
 func (w *markerWriter) crash(ctx context.Context, id string, check bool) error {
-	err := w.clients[fleet.MemberID(id)].CrashMember(ctx, fleet.MemberID(id), apiv1.MemberCrash{Drill: w.drill.ID, Check: check})
+	err := w.clients[fleet.MemberID(id)].CrashMember(ctx, fleet.MemberID(id),
+		apiv1.MemberCrash{Drill: w.drill.ID, Check: check})
 	if !check && errors.Is(err, fleet.ErrOutcomeUnknown) {
 		return nil
 	}
@@ -352,7 +375,8 @@ func (w *markerWriter) write(ctx context.Context) error {
 		switch {
 		case errors.Is(err, fleet.ErrNotFound): // the record is gone, and with it every acknowledged write
 			w.lost += int(w.drill.Marker) + 1
-			return fleet.NewError(fleet.ErrCorrupt, "drill", "drill %s was acknowledged but no longer exists: %d writes were lost", next.ID, w.lost)
+			return fleet.NewError(fleet.ErrCorrupt, "drill",
+				"drill %s was acknowledged but no longer exists: %d writes were lost", next.ID, w.lost)
 		case err != nil:
 			retry.Sleep(ctx, markerRetryDelay)
 			continue
@@ -365,7 +389,9 @@ func (w *markerWriter) write(ctx context.Context) error {
 		w.drill, next = now, now
 		next.Marker++
 	}
-	return fleet.NewError(fleet.ErrTimeout, "timeout", "no write was acknowledged for %s: the cluster did not recover in time; see 'fleetctl cluster status'", w.now().Sub(w.last).Round(time.Millisecond))
+	return fleet.NewError(fleet.ErrTimeout, "timeout",
+		"no write was acknowledged for %s: the cluster did not recover in time; see 'fleetctl cluster status'",
+		w.now().Sub(w.last).Round(time.Millisecond))
 }
 
 func (w *markerWriter) recordAck(d fleet.Drill) {

@@ -23,13 +23,15 @@ import (
 )
 
 func (a *app) eventCommand() *cobra.Command {
-	return commandGroup("event", "View and export attack events", "", a.eventList(), a.eventShow(), a.eventTail(), a.eventQuery(), a.eventExport(), a.eventMark(), a.eventLedger())
+	return commandGroup("event", "View and export attack events", "", a.eventList(), a.eventShow(), a.eventTail(),
+		a.eventQuery(), a.eventExport(), a.eventMark(), a.eventLedger())
 }
 
 func (a *app) eventList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List attack events, newest first", Args: exactArgs(),
-		Example: "  fleetctl event list --since 1h --status blocked\n  fleetctl event list --host shop.example.com --type sqli --all -o json",
+		Example: "  fleetctl event list --since 1h --status blocked\n  fleetctl event list --host shop.example.com " +
+			"--type sqli --all -o json",
 	}
 	f := cmd.Flags()
 	q := a.eventFilterFlags(cmd)
@@ -108,7 +110,8 @@ func (a *app) parseTime(cmd *cobra.Command, text string) (time.Time, error) {
 		d = time.Duration(n) * 24 * time.Hour
 	}
 	if err != nil || d < 0 {
-		return time.Time{}, usagef(cmd, "invalid time %q: use a duration such as 1h or 7d, or a timestamp such as 2026-11-21T14:00:00Z", text)
+		return time.Time{}, usagef(cmd,
+			"invalid time %q: use a duration such as 1h or 7d, or a timestamp such as 2026-11-21T14:00:00Z", text)
 	}
 	return a.Now().Add(-d), nil
 }
@@ -123,7 +126,8 @@ func ruleIDs(e fleet.Event) string {
 
 func (a *app) eventShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17", Args: exactArgs("EVENT"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17",
+		Args: exactArgs("EVENT"), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
 				return err
@@ -174,7 +178,8 @@ func (a *app) showEvent(e fleet.Event) error {
 		t.row("sampled", fmt.Sprintf("%d more identical hits were counted but not stored", e.SampledCount))
 	}
 	for _, reason := range slices.Sorted(maps.Keys(e.Dropped)) {
-		t.row("dropped before", fmt.Sprintf("%d hits of the tenant (%s); see 'fleetctl event ledger'", e.Dropped[reason], reason))
+		t.row("dropped before", fmt.Sprintf("%d hits of the tenant (%s); see 'fleetctl event ledger'",
+			e.Dropped[reason], reason))
 	}
 	t.row("request id", e.RequestID)
 	t.row("trace id", e.TraceID)
@@ -212,13 +217,15 @@ func (a *app) streamEvents(cmd *cobra.Command, s *session) error {
 		if a.isJSON() {
 			return write(a.Out, s.recordedLine())
 		}
-		return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host), e.ClientIP, e.Method+" "+e.Path)
+		return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host),
+			e.ClientIP, e.Method+" "+e.Path)
 	}, s.record)
 }
 
 // tailLine prints one event with fixed column widths, because future rows are unknown.
 func (a *app) tailLine(at, status, attack, host, client, request string) error {
-	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", sanitize(at), sanitize(status), sanitize(attack), sanitize(host), sanitize(client), sanitize(request)))
+	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", sanitize(at), sanitize(status),
+		sanitize(attack), sanitize(host), sanitize(client), sanitize(request)))
 }
 
 func (a *app) eventQuery() *cobra.Command {
@@ -228,7 +235,8 @@ func (a *app) eventQuery() *cobra.Command {
 			"Fields: type, host, status, node, region, client_ip, method, path, point, parameter, response_status.\n" +
 			"--group-by also accepts minute, hour and day.\n\n" +
 			"Conditions have the form FIELD:eq|ne|in|prefix:VALUE and must all match. Repeat 'in' for more values.",
-		Example: "  fleetctl event query --group-by type,status --since 7d\n  fleetctl event query --group-by client_ip --where type:eq:sqli --where path:prefix:/api/ --order-by -blocked --select count,blocked\n" +
+		Example: "  fleetctl event query --group-by type,status --since 7d\n  fleetctl event query --group-by " +
+			"client_ip --where type:eq:sqli --where path:prefix:/api/ --order-by -blocked --select count,blocked\n" +
 			"  fleetctl event query --group-by hour,type --since 24h -o json",
 	}
 	f := cmd.Flags()
@@ -291,10 +299,12 @@ func (a *app) timeFlags(cmd *cobra.Command) func(since, until *time.Time) error 
 
 func (a *app) eventExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Write attack events to FILE (mode 0600), oldest first. Use - for standard output. The file is created\n" +
 			"only when the export is complete. In CSV, cells that look like spreadsheet formulas are prefixed with '.",
-		Example: "  fleetctl event export --since 7d events.ndjson\n  fleetctl event export --format csv --type sqli --since 24h sqli.csv",
+		Example: "  fleetctl event export --since 7d events.ndjson\n  fleetctl event export --format csv --type sqli " +
+			"--since 24h sqli.csv",
 	}
 	f := cmd.Flags()
 	format := f.String("format", "ndjson", "file format: ndjson or csv")
@@ -340,12 +350,14 @@ func downloadToFile(ctx context.Context, path string, get func(context.Context, 
 
 func (a *app) eventMark() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Add an expiring rule that ignores the event's attack type at the same host, path and point. If the\n" +
 			"event has no point, the rule covers the whole path. A masked path segment (*) matches any segment.\n\n" +
 			"The output shows the share of last week's hits that the rule would have suppressed. Use --dry-run to\n" +
 			"see that without adding the rule.",
-		Example: "  fleetctl event mark-fp n1:0123456789abcdef:17 --dry-run\n  fleetctl event mark-fp n1:0123456789abcdef:17 --comment 'ticket 7' --expires 90d",
+		Example: "  fleetctl event mark-fp n1:0123456789abcdef:17 --dry-run\n  fleetctl event mark-fp " +
+			"n1:0123456789abcdef:17 --comment 'ticket 7' --expires 90d",
 	}
 	f := cmd.Flags()
 	expires := f.String("expires", "30d", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
@@ -372,7 +384,8 @@ func (a *app) eventMark() *cobra.Command {
 			return err
 		}
 		spec := fleet.RuleSpec{
-			Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{e.Type}, Point: point, ExpiresAt: end, Comment: *comment,
+			Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{e.Type}, Point: point, ExpiresAt: end,
+			Comment: *comment,
 			Conditions: []fleet.RuleCondition{
 				{Type: fleet.MatchEqual, Point: "host", Value: string(e.Host)},
 				// conditions match the decoded path
@@ -399,18 +412,27 @@ func (a *app) eventMark() *cobra.Command {
 func falsePositivePoint(e fleet.Event) (fleet.Point, error) {
 	switch e.Type { //nolint:exhaustive // all other types come from request inspection
 	case fleet.AttackRateLimit:
-		return nil, fleet.Invalid("event", "%s exceeded rate limit %s and is not a detection: see 'fleetctl ratelimit list'", e.ID, ruleIDs(e))
+		return nil, fleet.Invalid("event",
+			"%s exceeded rate limit %s and is not a detection: see 'fleetctl ratelimit list'", e.ID, ruleIDs(e))
 	case fleet.AttackBlockedSource:
-		return nil, fleet.Invalid("event", "%s was blocked by its address %s and is not a detection: see 'fleetctl iplist check %s'", e.ID, e.ClientIP, e.ClientIP)
+		return nil, fleet.Invalid("event",
+			"%s was blocked by its address %s and is not a detection: see 'fleetctl iplist check %s'", e.ID,
+			e.ClientIP, e.ClientIP)
 	case fleet.AttackVPatch:
-		return nil, fleet.Invalid("event", "%s was blocked by virtual patch %s, which exclusions do not affect: narrow or delete it, see 'fleetctl vpatch list'", e.ID, ruleIDs(e))
+		return nil, fleet.Invalid("event",
+			"%s was blocked by virtual patch %s, which exclusions do not affect: narrow or delete it, see 'fleetctl vpatch list'",
+			e.ID, ruleIDs(e))
 	}
 	if strings.Contains(e.Point, mask.Hidden) || strings.HasPrefix(e.Path, mask.Hidden) {
-		return nil, fleet.Invalid("event", "the path or parameter name of %s is masked, so no rule can be derived from it: add the rule with 'fleetctl rule add'", e.ID)
+		return nil, fleet.Invalid("event",
+			"the path or parameter name of %s is masked, so no rule can be derived from it: add the rule with 'fleetctl rule add'",
+			e.ID)
 	}
 	point := request.PointOf(e.Point, e.Parameter)
 	if point == nil && e.Point != "" {
-		return nil, fleet.Invalid("event", "the point of %s (%s) is ambiguous because a name contains a dot: add the rule with 'fleetctl rule add' and an explicit point", e.ID, e.Point)
+		return nil, fleet.Invalid("event",
+			"the point of %s (%s) is ambiguous because a name contains a dot: add the rule with 'fleetctl rule add' "+
+				"and an explicit point", e.ID, e.Point)
 	}
 	return point, nil
 }

@@ -123,7 +123,10 @@ func (f *fakeAPI) next(request string) (exchange, bool) {
 
 func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Authorization") != "Bearer "+goodToken {
-		writeProblem(w, apiv1.Problem{Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token", Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token"})
+		writeProblem(w, apiv1.Problem{
+			Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token",
+			Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token",
+		})
 		return
 	}
 	request := r.Method + " " + r.URL.RequestURI()

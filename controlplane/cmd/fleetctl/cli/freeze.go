@@ -20,14 +20,16 @@ func (a *app) freezeAdd() *cobra.Command {
 		Use: "add", Short: "Freeze rollouts or pin a group to a release", Args: exactArgs(),
 		Long: "Hold rollouts in one group or all groups until the freeze expires or is lifted. Nodes keep their\n" +
 			"current release. --except exempts one release, which pins the group to it.",
-		Example: "  fleetctl freeze add --for 72h --reason 'the sale'\n  fleetctl freeze add --group eu --except 1.4.2 --for 720h --reason 'certified version'",
+		Example: "  fleetctl freeze add --for 72h --reason 'the sale'\n  fleetctl freeze add --group eu --except " +
+			"1.4.2 --for 720h --reason 'certified version'",
 	}
 	ttl := cmd.Flags().Duration("for", 24*time.Hour, "duration of the freeze")
 	name := cmd.Flags().String("group", "", "node group (default: all)")
 	except := cmd.Flags().String("except", "", "release that is exempt from the freeze")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.createFreeze(cmd.Context(), apiv1.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*ttl).UTC()})
+		return a.createFreeze(cmd.Context(),
+			apiv1.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*ttl).UTC()})
 	}
 	return cmd
 }
@@ -44,7 +46,8 @@ func (a *app) createFreeze(ctx context.Context, in apiv1.FreezeCreate) error {
 	if err != nil {
 		return err
 	}
-	return s.report("freeze %s is active until %s; to lift it, run: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
+	return s.report("freeze %s is active until %s; to lift it, run: fleetctl freeze lift %[1]s", f.ID,
+		f.Expires.Format(time.RFC3339))
 }
 
 func (a *app) freezeList() *cobra.Command {
@@ -55,7 +58,9 @@ func (a *app) freezeList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "CREATED BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
+			return printTable(s, items, []string{
+				"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "CREATED BY", "REASON", "ONLY",
+			}, func(f fleet.Freeze) []any {
 				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.CreatedBy, f.Reason, f.Only}
 			})
 		}),
@@ -64,7 +69,8 @@ func (a *app) freezeList() *cobra.Command {
 
 func (a *app) freezeLift() *cobra.Command {
 	return &cobra.Command{
-		Use: "lift ID", Short: "Lift a freeze", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
+		Use: "lift ID", Short: "Lift a freeze", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes),
+		Example: "  fleetctl freeze lift fz-0123456789abcdef",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			if err := s.DeleteFreeze(cmd.Context(), args[0], s.record); err != nil {
 				return err
@@ -75,7 +81,8 @@ func (a *app) freezeLift() *cobra.Command {
 }
 
 func (a *app) completeFreezes(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Freeze, error) {
-		return s.ListFreezes(ctx, limit)
-	}, func(v fleet.Freeze) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Freeze, error) {
+			return s.ListFreezes(ctx, limit)
+		}, func(v fleet.Freeze) string { return string(v.ID) })
 }

@@ -12,16 +12,20 @@ import (
 )
 
 func (a *app) groupCommand() *cobra.Command {
-	return commandGroup("group", "Manage node groups", "", a.groupAdd(), a.groupList(), a.groupShow(), a.groupCanary(), a.groupKeys(), a.groupRekey())
+	return commandGroup("group", "Manage node groups", "", a.groupAdd(), a.groupList(), a.groupShow(), a.groupCanary(),
+		a.groupKeys(), a.groupRekey())
 }
 
 func (a *app) groupAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Create a node group", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl group add eu --form hybrid",
-		Long: "Create a node group. A hybrid or on_premise group runs on a client's machines: the first tenant placed in it becomes its owner, and it never serves another tenant.",
+		Use: "add NAME", Short: "Create a node group", Args: exactArgs("NAME"),
+		ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl group add eu --form hybrid",
+		Long: "Create a node group. A hybrid or on_premise group runs on a client's machines: the first tenant " +
+			"placed in it becomes its owner, and it never serves another tenant.",
 	}
 	var spec fleet.GroupSpec
-	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge), "deployment form: security_edge, hybrid or on_premise")
+	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge),
+		"deployment form: security_edge, hybrid or on_premise")
 	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := fleet.GroupName(args[0])
@@ -43,7 +47,8 @@ func (a *app) groupAdd() *cobra.Command {
 
 func (a *app) groupList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List node groups", Example: "  fleetctl group list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List node groups", Example: "  fleetctl group list", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListGroups(cmd.Context(), s.recordItems)
 			if err != nil {
@@ -58,7 +63,8 @@ func (a *app) groupList() *cobra.Command {
 
 func (a *app) groupShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exactArgs("NAME"), Annotations: allowStale(),
+		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exactArgs("NAME"),
+		Annotations:       allowStale(),
 		ValidArgsFunction: firstArg(a.completeGroups),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			g, err := s.GetGroup(cmd.Context(), fleet.GroupName(args[0]), s.record)
@@ -84,7 +90,8 @@ func (a *app) groupShow() *cobra.Command {
 
 func (a *app) groupKeys() *cobra.Command {
 	return &cobra.Command{
-		Use: "keys NAME", Short: "Show a group's key epoch and rekey progress", Example: "  fleetctl group keys default", Args: exactArgs("NAME"),
+		Use: "keys NAME", Short: "Show a group's key epoch and rekey progress",
+		Example: "  fleetctl group keys default", Args: exactArgs("NAME"),
 		Long: "Show a group's key epoch. A new epoch starts every 24 hours and whenever a node is revoked, so earlier\n" +
 			"keys cannot decrypt later deliveries. After 'group rekey', the output also shows how many\n" +
 			"certificates still use an old private key.",
@@ -134,7 +141,8 @@ func (a *app) groupRekey() *cobra.Command {
 		}
 		next := "certificates keep their private keys"
 		if !in.EpochOnly {
-			next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
+			next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " +
+				string(e.Group) + "'"
 		}
 		return a.printLine("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
 	}
@@ -174,12 +182,14 @@ func (a *app) showGroupKeys(k apiv1.GroupKeys) error {
 // groupCanary returns the command that shows or sets a group's canary policy for tenant changes.
 func (a *app) groupCanary() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
+		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"),
+		ValidArgsFunction: firstArg(a.completeGroups),
 		Long: "A tenant's rule or host change is deployed to one node of the group first, the canary. It is promoted\n" +
 			"to the other nodes after a bake with no rejection, crash, panic or increase in errors. Certificates and\n" +
 			"hosts without traffic skip the canary. In a single-node group, that node is the canary.\n\n" +
 			"Kill switch waves use the same bake time, and always start with a canary even if it is 0.",
-		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
+		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group " +
+			"canary default --bake 0   # to all nodes at once",
 	}
 	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
 	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
@@ -199,7 +209,8 @@ func (a *app) groupCanary() *cobra.Command {
 		if *bake != bake.Truncate(time.Second) {
 			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
 		}
-		res, err := s.SetCanaryPolicy(cmd.Context(), fleet.GroupName(args[0]), apiv1.CanarySet{BakeSeconds: int(bake.Seconds())}, s.record)
+		res, err := s.SetCanaryPolicy(cmd.Context(), fleet.GroupName(args[0]),
+			apiv1.CanarySet{BakeSeconds: int(bake.Seconds())}, s.record)
 		if err != nil {
 			return err
 		}
@@ -209,7 +220,8 @@ func (a *app) groupCanary() *cobra.Command {
 }
 
 func (a *app) completeGroups(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Group, error) {
-		return s.ListGroups(ctx, limit)
-	}, func(v fleet.Group) string { return string(v.Name) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Group, error) {
+			return s.ListGroups(ctx, limit)
+		}, func(v fleet.Group) string { return string(v.Name) })
 }

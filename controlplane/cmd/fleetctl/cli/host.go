@@ -16,14 +16,16 @@ import (
 )
 
 func (a *app) hostCommand() *cobra.Command {
-	return commandGroup("host", "Manage protected hosts", "", a.hostAdd(), a.hostList(), a.hostShow(), a.hostSet(), a.hostCheck(), a.hostWait(), a.hostDelete(), a.hostEndpoints())
+	return commandGroup("host", "Manage protected hosts", "", a.hostAdd(), a.hostList(), a.hostShow(), a.hostSet(),
+		a.hostCheck(), a.hostWait(), a.hostDelete(), a.hostEndpoints())
 }
 
 // originFlags holds the --origin and --region flags.
 type originFlags struct{ origins, regions []string }
 
 func (o *originFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringSliceVar(&o.origins, "origin", nil, "origin server, such as https://203.0.113.10 or consul://SERVICE; repeatable")
+	cmd.Flags().StringSliceVar(&o.origins, "origin", nil,
+		"origin server, such as https://203.0.113.10 or consul://SERVICE; repeatable")
 	cmd.Flags().StringSliceVar(&o.regions, "region", nil, "region whose nodes serve the host; repeatable (default all)")
 }
 
@@ -47,8 +49,11 @@ func (o *originFlags) parse() (origins []fleet.Origin, regions []fleet.RegionNam
 func (a *app) hostAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Add a protected host", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    "Add a protected host and print the two DNS records to create. Traffic is unaffected until you create\nthe second record.",
-		Example: "  fleetctl host add shop.example.com --origin https://203.0.113.10\n  fleetctl host add shop.example.com --origin https://203.0.113.10 --mode block --region eu\n  fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'",
+		Long: "Add a protected host and print the two DNS records to create. Traffic is unaffected until you " +
+			"create\nthe second record.",
+		Example: "  fleetctl host add shop.example.com --origin https://203.0.113.10\n  fleetctl host add " +
+			"shop.example.com --origin https://203.0.113.10 --mode block --region eu\n  fleetctl host add " +
+			"shop.example.com --origin 'consul://web?tag=blue&scheme=https'",
 	}
 	var o originFlags
 	o.register(cmd)
@@ -92,7 +97,8 @@ func (a *app) hostAdd() *cobra.Command {
 
 // certificateFlag adds --certificate.
 func certificateFlag(cmd *cobra.Command) *string {
-	f := cmd.Flags().String("certificate", "", "certificate source: acme (automatic, the default), uploaded or none (TLS terminates at an upstream CDN)")
+	f := cmd.Flags().String("certificate", "",
+		"certificate source: acme (automatic, the default), uploaded or none (TLS terminates at an upstream CDN)")
 	completeFlag(cmd, "certificate", completeWords("acme", "uploaded", "none"))
 	return f
 }
@@ -121,9 +127,11 @@ func (a *app) showClaim(h apiv1.HostView) error {
 	if !h.Unproven() || h.Deleting() {
 		return nil
 	}
-	text := "The claim expires at " + h.Desired.ClaimExpiresAt.UTC().Format(time.RFC3339) + ": prove ownership by setting the certificate record, or the host is deleted."
+	text := "The claim expires at " + h.Desired.ClaimExpiresAt.UTC().Format(time.RFC3339) +
+		": prove ownership by setting the certificate record, or the host is deleted."
 	if h.Contested {
-		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to prove ownership keeps the name. Until then only the earlier claim is served."
+		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to " +
+			"prove ownership keeps the name. Until then only the earlier claim is served."
 	}
 	return a.printLine("\n%s", text)
 }
@@ -146,15 +154,17 @@ func (a *app) showRecords(records []fleet.Record) error {
 
 func (a *app) hostList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListHosts(cmd.Context(), s.tenant, s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"}, func(h fleet.Host) []any {
-				return []any{h.Name, h.Observed.Status, h.Observed.Phase, h.Spec.Mode, originURLs(h), a.age(h.CreatedAt)}
-			})
+			return printTable(s, items, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"},
+				func(h fleet.Host) []any {
+					return []any{h.Name, h.Observed.Status, h.Observed.Phase, h.Spec.Mode, originURLs(h), a.age(h.CreatedAt)}
+				})
 		}),
 	}
 }
@@ -231,7 +241,8 @@ func (a *app) showHost(h apiv1.HostView) error {
 		return err
 	}
 	if u := h.Uninspected; u != nil {
-		if err := a.printLine("\nOverload: %d requests were forwarded without inspection and %d were rejected (first %s, last %s).\nAdvice: %s.",
+		if err := a.printLine("\nOverload: %d requests were forwarded without inspection and %d were rejected (first "+
+			"%s, last %s).\nAdvice: %s.",
 			u.Forwarded, u.Rejected, a.age(u.Since), a.age(u.Last), sanitize(u.Advice)); err != nil {
 			return err
 		}
@@ -274,7 +285,9 @@ func (a *app) showConditions(h apiv1.HostView) error {
 
 // adviceText formats the observed state, the expected state, the responsible party and the next check.
 func (a *app) adviceText(ad fleet.HostAdvice) string {
-	text := ad.Reason + ": " + sentence(ad.Observation) + " " + sentence(strings.ToUpper(ad.RequiredAction[:min(1, len(ad.RequiredAction))])+ad.RequiredAction[min(1, len(ad.RequiredAction)):]) + " Responsible: " + string(ad.Responsible) + "."
+	text := ad.Reason + ": " + sentence(ad.Observation) +
+		" " + sentence(strings.ToUpper(ad.RequiredAction[:min(1, len(ad.RequiredAction))])+ad.RequiredAction[min(1,
+		len(ad.RequiredAction)):]) + " Responsible: " + string(ad.Responsible) + "."
 	if !ad.NextCheck.IsZero() {
 		text += " Next check " + ad.NextCheck.UTC().Format("15:04:05") + "."
 	}
@@ -300,16 +313,18 @@ func regionNames(rs []fleet.RegionName) string {
 
 func (a *app) hostSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Update a host's settings", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    hostSetLong,
-		Example: hostSetExample,
+		Use: "set NAME", Short: "Update a host's settings", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeHosts),
+		Long:              hostSetLong,
+		Example:           hostSetExample,
 	}
 	var o originFlags
 	o.register(cmd)
 	mode, edge, certificate, fail := modeFlag(cmd), newEdgeFlags(cmd), certificateFlag(cmd), failFlag(cmd)
 	sensitivity := sensitivityFlags(cmd)
 	var in apiv1.HostUpdate
-	cmd.Flags().Func("instance", "application `name` matched by rule conditions on instance; '' clears it", func(s string) error { in.Instance = &s; return nil })
+	cmd.Flags().Func("instance", "application `name` matched by rule conditions on instance; '' clears it",
+		func(s string) error { in.Instance = &s; return nil })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		policy, err := fail(cmd)
 		if err != nil {
@@ -372,10 +387,12 @@ func (a *app) hostDelete() *cobra.Command {
 			"--force and --reason.\n\n" +
 			"The certificate and keys are deleted immediately, and the DNS label is never reused. The host stays in\n" +
 			"the deleting phase, and its name stays reserved, until every node has removed it.",
-		Example: "  fleetctl host delete shop.example.com --yes\n  fleetctl host delete shop.example.com --force --reason 'the customer left, ticket 7'",
+		Example: "  fleetctl host delete shop.example.com --yes\n  fleetctl host delete shop.example.com --force " +
+			"--reason 'the customer left, ticket 7'",
 	}
 	yes := yesFlag(cmd)
-	force := cmd.Flags().Bool("force", false, "delete even if DNS still points to the edge, causing client errors (operators only)")
+	force := cmd.Flags().Bool("force", false,
+		"delete even if DNS still points to the edge, causing client errors (operators only)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name, err := hostname.Canonical(args[0])
 		if err != nil {
@@ -394,7 +411,8 @@ func (a *app) hostDelete() *cobra.Command {
 			if err := a.confirm(cmd, *yes, "deleting host", string(name)); err != nil {
 				return err
 			}
-			if err := s.DeleteHost(cmd.Context(), s.tenant, name, client.DeleteHostOptions{Force: *force}, client.IfMatch(h), s.record); err != nil {
+			if err := s.DeleteHost(cmd.Context(), s.tenant, name, client.DeleteHostOptions{Force: *force},
+				client.IfMatch(h), s.record); err != nil {
 				return err
 			}
 			return s.report("host %s deleted", name)
@@ -431,7 +449,8 @@ func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 
 func (a *app) hostEndpoints() *cobra.Command {
 	return &cobra.Command{
-		Use: "endpoints HOST", Short: "Show a host's observed endpoints and parameters", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "endpoints HOST", Short: "Show a host's observed endpoints and parameters", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Show the endpoint statistics that nodes collected for a host: paths, with * for variable segments, and\n" +
 			"parameters with their value type (numbers, words or texts). No other data about benign requests leaves\n" +
 			"a node. Anything sent by fewer than three clients is omitted.",
@@ -472,7 +491,8 @@ func kindText(p fleet.ParameterUsage) string {
 }
 
 func (a *app) completeHosts(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Host, error) {
-		return s.ListHosts(ctx, s.tenant, limit)
-	}, func(v fleet.Host) string { return string(v.Name) })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Host, error) {
+			return s.ListHosts(ctx, s.tenant, limit)
+		}, func(v fleet.Host) string { return string(v.Name) })
 }

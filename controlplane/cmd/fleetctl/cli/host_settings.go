@@ -62,10 +62,13 @@ func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 	f.IntVar(&e.healthy, "healthy", 0, "consecutive successful checks that mark an origin healthy (default 2)")
 	f.DurationVar(&e.connect, "connect-timeout", 0, "origin connection timeout, such as 5s")
 	f.DurationVar(&e.response, "response-timeout", 0, "timeout for the origin's response headers, such as 60s")
-	f.DurationVar(&e.idle, "idle-timeout", 0, "maximum time that a client may pause while it sends a body or receives a response; 0 restores the default of 60s")
+	f.DurationVar(&e.idle, "idle-timeout", 0,
+		"maximum time that a client may pause while it sends a body or receives a response; 0 restores the default of 60s")
 	f.IntVar(&e.connections, "max-connections", 0, "maximum connections per node and origin; 0 means unlimited")
-	f.StringVar(&e.maxBody, "max-body-size", "", "maximum `size` of a request body, such as 10MiB or 5GiB; 0 restores the default of 1GiB")
-	f.StringSliceVar(&e.upgrades, "allow-upgrade", nil, "Upgrade `protocol` to forward in addition to websocket; repeatable; replaces the list, '' clears it")
+	f.StringVar(&e.maxBody, "max-body-size", "",
+		"maximum `size` of a request body, such as 10MiB or 5GiB; 0 restores the default of 1GiB")
+	f.StringSliceVar(&e.upgrades, "allow-upgrade", nil,
+		"Upgrade `protocol` to forward in addition to websocket; repeatable; replaces the list, '' clears it")
 	f.BoolVar(&e.preservePath, "preserve-path", false, "forward the path as the client sent it, including dot segments")
 	completeFlag(cmd, "min-tls", completeWords("1.2", "1.3"))
 	completeFlag(cmd, "client-auth", completeWords("off", "optional", "required"))
@@ -100,7 +103,8 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 		}
 	}
 	for flag, d := range map[string]time.Duration{
-		"hsts": e.hsts, "health-interval": e.interval, "health-timeout": e.probeTimeout, "connect-timeout": e.connect, "response-timeout": e.response, "idle-timeout": e.idle,
+		"hsts": e.hsts, "health-interval": e.interval, "health-timeout": e.probeTimeout, "connect-timeout": e.connect,
+		"response-timeout": e.response, "idle-timeout": e.idle,
 	} {
 		if d%time.Second != 0 {
 			return nil, usagef(cmd, "--%s %s: use whole seconds", flag, d)
@@ -172,7 +176,9 @@ func readCA(file, field string) (string, error) {
 }
 
 // editHost reads a host and applies the update that edit returns, failing on a concurrent modification.
-func (a *app) editHost(cmd *cobra.Command, typed string, edit func(apiv1.HostView) (apiv1.HostUpdate, error), show func(apiv1.HostView) error) error {
+func (a *app) editHost(
+	cmd *cobra.Command, typed string, edit func(apiv1.HostView) (apiv1.HostUpdate, error), show func(apiv1.HostView) error,
+) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -222,7 +228,12 @@ func forwardingText(f fleet.Forwarding) string {
 	for _, n := range []struct {
 		text  string
 		value int
-	}{{"connect timeout %ds", f.ConnectSeconds}, {"response timeout %ds", f.ResponseSeconds}, {"idle timeout %ds", f.IdleSeconds}, {"at most %d connections", f.MaxConnections}} {
+	}{
+		{"connect timeout %ds", f.ConnectSeconds},
+		{"response timeout %ds", f.ResponseSeconds},
+		{"idle timeout %ds", f.IdleSeconds},
+		{"at most %d connections", f.MaxConnections},
+	} {
 		if n.value != 0 {
 			parts = append(parts, fmt.Sprintf(n.text, n.value))
 		}
@@ -258,14 +269,18 @@ type sensitivity struct {
 func sensitivityFlags(cmd *cobra.Command) *sensitivity {
 	s := &sensitivity{cmd: cmd}
 	f := cmd.Flags()
-	f.IntVar(&s.level, "paranoia-level", 0, "paranoia level from 1 (fewest false positives) to 4 (all managed rules); 0 uses the node default")
-	f.IntVar(&s.threshold, "threshold", 0, "anomaly score at which a request is malicious; one attack scores 5; 0 restores the default of 5")
-	f.BoolVar(&s.responses, "inspect-responses", false, "inspect responses for database errors, source code and web shells; set to false to disable")
+	f.IntVar(&s.level, "paranoia-level", 0,
+		"paranoia level from 1 (fewest false positives) to 4 (all managed rules); 0 uses the node default")
+	f.IntVar(&s.threshold, "threshold", 0,
+		"anomaly score at which a request is malicious; one attack scores 5; 0 restores the default of 5")
+	f.BoolVar(&s.responses, "inspect-responses", false,
+		"inspect responses for database errors, source code and web shells; set to false to disable")
 	return s
 }
 
 func (s *sensitivity) given() bool {
-	return s.cmd.Flags().Changed("paranoia-level") || s.cmd.Flags().Changed("threshold") || s.cmd.Flags().Changed("inspect-responses")
+	return s.cmd.Flags().Changed("paranoia-level") || s.cmd.Flags().Changed("threshold") ||
+		s.cmd.Flags().Changed("inspect-responses")
 }
 
 // apply returns current updated with the flags that were set.

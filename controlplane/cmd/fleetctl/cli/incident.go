@@ -14,8 +14,10 @@ import (
 func (a *app) incidentCommand() *cobra.Command {
 	return commandGroup("incident", "Manage incidents", "", a.incidentOpen(), a.incidentList(), a.incidentShow(),
 		a.incidentAdvance("ack", fleet.IncidentAcknowledged, "Acknowledge or reopen an incident", ""),
-		a.incidentAdvance("mitigate", fleet.IncidentMitigated, "Mark an incident as mitigated", " --reason 'traffic rerouted to the us region'"),
-		a.incidentAdvance("resolve", fleet.IncidentResolved, "Resolve an incident", " --reason 'disk was full; volume resized'"))
+		a.incidentAdvance("mitigate", fleet.IncidentMitigated, "Mark an incident as mitigated",
+			" --reason 'traffic rerouted to the us region'"),
+		a.incidentAdvance("resolve", fleet.IncidentResolved, "Resolve an incident",
+			" --reason 'disk was full; volume resized'"))
 }
 
 func (a *app) incidentOpen() *cobra.Command {
@@ -25,7 +27,8 @@ func (a *app) incidentOpen() *cobra.Command {
 		Long: "Open an incident. Failed rollouts open one automatically.\n\n" +
 			"Tenants listed in --affects see the title and all reasons, but not other tenants, operators or nodes.\n" +
 			"--hold-rollouts blocks rollouts until the incident is resolved, except those started with --emergency.",
-		Example: "  fleetctl incident open 'the shop is slow' --severity high --affects shop --reason 'ticket 9'\n  fleetctl incident open 'no route to eu' --severity critical --group eu --hold-rollouts",
+		Example: "  fleetctl incident open 'the shop is slow' --severity high --affects shop --reason 'ticket 9'\n  " +
+			"fleetctl incident open 'no route to eu' --severity critical --group eu --hold-rollouts",
 	}
 	f := cmd.Flags()
 	f.StringVar((*string)(&in.Severity), "severity", "", "severity: critical, high, medium or low")
@@ -59,22 +62,26 @@ func (a *app) incidentOpen() *cobra.Command {
 
 func (a *app) incidentList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List incidents, unresolved first", Example: "  fleetctl incident list", Args: exactArgs(), Annotations: allowStale(),
+		Use: "list", Short: "List incidents, unresolved first", Example: "  fleetctl incident list", Args: exactArgs(),
+		Annotations: allowStale(),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListIncidents(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"}, func(i fleet.Incident) []any {
-				return []any{i.ID, i.Severity, i.State, a.age(i.CreatedAt), i.Group, i.Rollout, i.Title}
-			})
+			return printTable(s, items, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"},
+				func(i fleet.Incident) []any {
+					return []any{i.ID, i.Severity, i.State, a.age(i.CreatedAt), i.Group, i.Rollout, i.Title}
+				})
 		}),
 	}
 }
 
 func (a *app) incidentShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ID", Short: "Show an incident and its history", Example: "  fleetctl incident show in-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(), ValidArgsFunction: firstArg(a.completeIncidents),
+		Use: "show ID", Short: "Show an incident and its history",
+		Example: "  fleetctl incident show in-0123456789abcdef", Args: exactArgs("ID"), Annotations: allowStale(),
+		ValidArgsFunction: firstArg(a.completeIncidents),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			res, err := s.GetIncident(cmd.Context(), args[0], s.record)
 			if err != nil {
@@ -127,7 +134,8 @@ func (a *app) incidentAdvance(verb string, to fleet.IncidentState, short, reason
 }
 
 func (a *app) completeIncidents(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Incident, error) {
-		return s.ListIncidents(ctx, limit)
-	}, func(v fleet.Incident) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Incident, error) {
+			return s.ListIncidents(ctx, limit)
+		}, func(v fleet.Incident) string { return string(v.ID) })
 }

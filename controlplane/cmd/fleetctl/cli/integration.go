@@ -21,13 +21,15 @@ const integrationLong = "Send attack events to webhooks, a SIEM, an OpenTelemetr
 
 func (a *app) integrationCommand() *cobra.Command {
 	return commandGroup("integration", "Manage event integrations (webhooks, SIEM, chat)", integrationLong,
-		a.integrationAdd(), a.integrationList(), a.integrationShow(), a.integrationTest(), a.integrationSet(), a.integrationSwitch("enable", false), a.integrationSwitch("disable", true),
+		a.integrationAdd(), a.integrationList(), a.integrationShow(), a.integrationTest(), a.integrationSet(),
+		a.integrationSwitch("enable", false), a.integrationSwitch("disable", true),
 		a.integrationDelete(), a.integrationDeliveries(), a.integrationReplay())
 }
 
 func (a *app) integrationAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME [URL]", Short: "Add an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "add NAME [URL]", Short: "Add an integration", Args: minArgs(1, "NAME", "URL"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Add an integration. The URL scheme selects its kind:\n\n" +
 			"  https://…                     webhook, signed per the Standard Webhooks specification\n" +
 			"  syslog+tls://HOST:6514        syslog (RFC 5424) over TLS; syslog+tcp://HOST:601 for plain TCP\n" +
@@ -36,7 +38,9 @@ func (a *app) integrationAdd() *cobra.Command {
 			"                                pagerduty and pushover\n\n" +
 			"A webhook's signing secret is shown only once, on standard output. The URL and headers are stored\n" +
 			"encrypted and never shown. Use --url-file if the URL contains a secret.",
-		Example: "  fleetctl integration add siem https://siem.example.com/hooks/edge > secret\n  fleetctl integration add soc syslog+tls://siem.example.com:6514 --format cef --severity error\n  fleetctl integration add chat --url-file slack.url --blocked --type sqli --type rce",
+		Example: "  fleetctl integration add siem https://siem.example.com/hooks/edge > secret\n  fleetctl " +
+			"integration add soc syslog+tls://siem.example.com:6514 --format cef --severity error\n  fleetctl " +
+			"integration add chat --url-file slack.url --blocked --type sqli --type rce",
 	}
 	r := newReceiverFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -71,7 +75,8 @@ func (a *app) integrationAdd() *cobra.Command {
 		if a.isJSON() {
 			return s.printRecorded()
 		}
-		return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
+		return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+
+			"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
 	}
 	return cmd
 }
@@ -88,7 +93,8 @@ func (a *app) showSecret(i apiv1.IntegrationCreated, done string) error {
 
 func (a *app) integrationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List integrations and their delivery status", Example: "  fleetctl integration list", Args: exactArgs(),
+		Use: "list", Short: "List integrations and their delivery status", Example: "  fleetctl integration list",
+		Args: exactArgs(),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 			header := []string{"NAME", "KIND", "TARGET", "FORMAT", "STATUS", "SENT", "LAST", "NOTICE"}
 			items, err := s.ListIntegrations(cmd.Context(), s.tenant, s.recordItems)
@@ -108,7 +114,8 @@ func (a *app) integrationList() *cobra.Command {
 
 func (a *app) integrationShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show an integration", Example: "  fleetctl integration show siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "show NAME", Short: "Show an integration", Example: "  fleetctl integration show siem",
+		Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			i, err := s.GetIntegration(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.record)
 			if err != nil {
@@ -147,14 +154,16 @@ func (a *app) integrationShow() *cobra.Command {
 
 func (a *app) integrationTest() *cobra.Command {
 	return &cobra.Command{
-		Use: "test NAME", Short: "Send a test event", Example: "  fleetctl integration test siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "test NAME", Short: "Send a test event", Example: "  fleetctl integration test siem",
+		Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			r, err := s.TestIntegration(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.record)
 			if err != nil {
 				return err
 			}
 			if !r.OK {
-				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s", args[0], r.Reason)
+				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s",
+					args[0], r.Reason)
 			}
 			return s.report("test event for %s delivered in %d ms", args[0], r.DurationMS)
 		}),
@@ -163,15 +172,18 @@ func (a *app) integrationTest() *cobra.Command {
 
 func (a *app) integrationSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME [URL]", Short: "Update an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "set NAME [URL]", Short: "Update an integration", Args: minArgs(1, "NAME", "URL"),
+		ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long: "Update an integration. Omitted settings are unchanged.\n\n" +
 			"--rotate-secret generates a new webhook secret and shows it once. Requests are signed with both the\n" +
 			"old and the new secret during --overlap, so that the receiver can switch.",
-		Example: "  fleetctl integration set siem --format ocsf --host shop.example.com\n  fleetctl integration set siem --rotate-secret --overlap 48h > secret",
+		Example: "  fleetctl integration set siem --format ocsf --host shop.example.com\n  fleetctl integration set " +
+			"siem --rotate-secret --overlap 48h > secret",
 	}
 	r := newReceiverFlags(cmd)
 	rotate := cmd.Flags().Bool("rotate-secret", false, "generate a new webhook signing secret")
-	overlap := cmd.Flags().Duration("overlap", 24*time.Hour, "how long the previous secret remains in use after --rotate-secret")
+	overlap := cmd.Flags().Duration("overlap", 24*time.Hour,
+		"how long the previous secret remains in use after --rotate-secret")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var in apiv1.IntegrationUpdate
 		address, err := r.address(a, cmd, args[1:])
@@ -192,19 +204,22 @@ func (a *app) integrationSet() *cobra.Command {
 			return err
 		}
 		if *rotate {
-			i, err := s.RotateIntegrationSecret(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), apiv1.IntegrationRotate{Overlap: overlap.String()}, s.record)
+			i, err := s.RotateIntegrationSecret(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]),
+				apiv1.IntegrationRotate{Overlap: overlap.String()}, s.record)
 			if err != nil {
 				return err
 			}
 			if a.isJSON() {
 				return s.printRecorded()
 			}
-			return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+", then with the new secret only")
+			return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+
+				", then with the new secret only")
 		}
 		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // validate before sending any request
 			return err
 		}
-		i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), in, func(spec *fleet.IntegrationSpec) error { return r.apply(a, cmd, spec) })
+		i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), in,
+			func(spec *fleet.IntegrationSpec) error { return r.apply(a, cmd, spec) })
 		if err != nil {
 			return err
 		}
@@ -215,7 +230,9 @@ func (a *app) integrationSet() *cobra.Command {
 
 // editIntegration sends in with the spec that edit derives from the current one, and records the response. It fails on
 // a concurrent modification.
-func (s *session) editIntegration(ctx context.Context, id fleet.IntegrationID, in apiv1.IntegrationUpdate, edit func(*fleet.IntegrationSpec) error) (updated fleet.Integration, err error) {
+func (s *session) editIntegration(
+	ctx context.Context, id fleet.IntegrationID, in apiv1.IntegrationUpdate, edit func(*fleet.IntegrationSpec) error,
+) (updated fleet.Integration, err error) {
 	get := func(o client.Option) (apiv1.IntegrationView, error) { return s.GetIntegration(ctx, s.tenant, id, o) }
 	err = modify(get, func(i apiv1.IntegrationView) error {
 		if err := edit(&i.Spec); err != nil {
@@ -235,13 +252,17 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 		short = "Disable an integration"
 	}
 	return &cobra.Command{
-		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		Long: short + ". Once enabled, it receives undelivered events from the last 72 hours.\nUse 'fleetctl integration replay' for older events.",
+		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeIntegrations),
+		Long: short +
+			". Once enabled, it receives undelivered events from the last 72 hours.\nUse 'fleetctl integration " +
+			"replay' for older events.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
-			i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), apiv1.IntegrationUpdate{}, func(spec *fleet.IntegrationSpec) error {
-				spec.Disabled = disabled
-				return nil
-			})
+			i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), apiv1.IntegrationUpdate{},
+				func(spec *fleet.IntegrationSpec) error {
+					spec.Disabled = disabled
+					return nil
+				})
 			if err != nil {
 				return err
 			}
@@ -252,7 +273,8 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 
 func (a *app) integrationDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Short: "Delete an integration", Example: "  fleetctl integration delete siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "delete NAME", Short: "Delete an integration", Example: "  fleetctl integration delete siem",
+		Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			id := fleet.IntegrationID(args[0])
 			get := func(o client.Option) (apiv1.IntegrationView, error) {
@@ -270,7 +292,9 @@ func (a *app) integrationDelete() *cobra.Command {
 
 func (a *app) integrationDeliveries() *cobra.Command {
 	return &cobra.Command{
-		Use: "deliveries NAME", Short: "List recent deliveries, newest first", Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "deliveries NAME", Short: "List recent deliveries, newest first",
+		Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			header := []string{"DELIVERY", "TIME", "EVENTS", "RESULT", "STATUS", "ATTEMPTS", "DURATION", "REASON"}
 			items, err := s.ListDeliveries(cmd.Context(), s.tenant, fleet.IntegrationID(args[0]), s.recordItems)
@@ -285,7 +309,10 @@ func (a *app) integrationDeliveries() *cobra.Command {
 				if d.Status > 0 {
 					status = strconv.Itoa(d.Status)
 				}
-				return []any{d.ID, a.age(d.At), d.Events, result, status, d.Attempts, strconv.FormatInt(d.DurationMS, 10) + " ms", d.Reason}
+				return []any{
+					d.ID, a.age(d.At), d.Events, result, status, d.Attempts,
+					strconv.FormatInt(d.DurationMS, 10) + " ms", d.Reason,
+				}
 			})
 		}),
 	}
@@ -293,10 +320,12 @@ func (a *app) integrationDeliveries() *cobra.Command {
 
 func (a *app) integrationReplay() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "replay NAME", Short: "Resend past events", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "replay NAME", Short: "Resend past events", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long: "Resend the events of a time range or of one delivery, with their original event_id. New events take\n" +
 			"priority. Use 'fleetctl integration show' to see the progress.",
-		Example: "  fleetctl integration replay siem --since 6h\n  fleetctl integration replay siem --delivery msg_0123456789abcdef0123456789abcdef",
+		Example: "  fleetctl integration replay siem --since 6h\n  fleetctl integration replay siem --delivery " +
+			"msg_0123456789abcdef0123456789abcdef",
 	}
 	since := cmd.Flags().String("since", "", "start time, relative (6h, 7d) or absolute (2026-11-21T14:00:00Z)")
 	until := cmd.Flags().String("until", "", "end time (default: now)")
@@ -324,7 +353,8 @@ func (a *app) integrationReplay() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return s.report("replaying events from %s to %s to %s", i.Replay.Since.Format(time.RFC3339), i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
+		return s.report("replaying events from %s to %s to %s", i.Replay.Since.Format(time.RFC3339),
+			i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
 	}
 	return cmd
 }
@@ -407,9 +437,11 @@ func (r *receiverFlags) headers(a *app, cmd *cobra.Command) (*map[string]string,
 // apply updates s from the flags that were set.
 func (r *receiverFlags) apply(a *app, cmd *cobra.Command, s *fleet.IntegrationSpec) error {
 	for name, set := range map[string]func(){
-		"format": func() { s.Format = fleet.EventFormat(r.format) }, "ndjson": func() { s.NDJSON = r.ndjson }, "blocked": func() { s.Blocked = r.blocked },
+		"format": func() { s.Format = fleet.EventFormat(r.format) }, "ndjson": func() { s.NDJSON = r.ndjson },
+		"blocked":  func() { s.Blocked = r.blocked },
 		"severity": func() { s.Severity = fleet.Severity(r.severity) },
-		"type":     func() { s.Types = nonEmpty[fleet.AttackType](r.types) }, "host": func() { s.Hosts = nonEmpty[fleet.HostName](r.hosts) },
+		"type":     func() { s.Types = nonEmpty[fleet.AttackType](r.types) },
+		"host":     func() { s.Hosts = nonEmpty[fleet.HostName](r.hosts) },
 	} {
 		if cmd.Flags().Changed(name) {
 			set()
@@ -436,7 +468,8 @@ func nonEmpty[T ~string](words []string) (out []T) {
 }
 
 func (a *app) completeIntegrations(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.IntegrationView, error) {
-		return s.ListIntegrations(ctx, s.tenant, limit)
-	}, func(v apiv1.IntegrationView) string { return string(v.ID) })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.IntegrationView, error) {
+			return s.ListIntegrations(ctx, s.tenant, limit)
+		}, func(v apiv1.IntegrationView) string { return string(v.ID) })
 }

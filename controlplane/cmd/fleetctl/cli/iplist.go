@@ -30,7 +30,8 @@ const iplistLong = "Each tenant has three IP lists:\n\n" +
 
 func (a *app) iplistCommand() *cobra.Command {
 	return commandGroup("iplist", "Manage IP allow, deny and gray lists", iplistLong,
-		a.iplistAdd(), a.iplistDelete(), a.iplistList(), a.iplistCheck(), a.iplistHistory(), a.iplistImport(), a.iplistExport(), a.iplistFeeds(), a.iplistDeleteFeed())
+		a.iplistAdd(), a.iplistDelete(), a.iplistList(), a.iplistCheck(), a.iplistHistory(), a.iplistImport(),
+		a.iplistExport(), a.iplistFeeds(), a.iplistDeleteFeed())
 }
 
 func variadicArgs(names string) cobra.PositionalArgs {
@@ -44,8 +45,10 @@ func variadicArgs(names string) cobra.PositionalArgs {
 
 func (a *app) iplistAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add allow|deny|gray TARGET…", Short: "Add addresses, ranges or locations to a list", Long: iplistLong, Args: variadicArgs("LIST TARGET"), ValidArgsFunction: firstArg(completeWords(fleet.IPLists...)),
-		Example: "  fleetctl iplist add deny 203.0.113.7 --expires 24h --reason 'scans for backups'\n  fleetctl iplist add allow 198.51.100.0/24 --reason 'our office'",
+		Use: "add allow|deny|gray TARGET…", Short: "Add addresses, ranges or locations to a list", Long: iplistLong,
+		Args: variadicArgs("LIST TARGET"), ValidArgsFunction: firstArg(completeWords(fleet.IPLists...)),
+		Example: "  fleetctl iplist add deny 203.0.113.7 --expires 24h --reason 'scans for backups'\n  fleetctl " +
+			"iplist add allow 198.51.100.0/24 --reason 'our office'",
 	}
 	expires := cmd.Flags().String("expires", "", "entry expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -97,8 +100,10 @@ func (a *app) changeLists(cmd *cobra.Command, in apiv1.ListsChange, show func(ap
 
 func (a *app) iplistDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete TARGET…", Aliases: []string{"remove"}, Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"), ValidArgsFunction: a.completeListTargets,
-		Example: "  fleetctl iplist delete 203.0.113.7",
+		Use: "delete TARGET…", Aliases: []string{"remove"},
+		Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"),
+		ValidArgsFunction: a.completeListTargets,
+		Example:           "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeLists(cmd, apiv1.ListsChange{Remove: args}, func(out apiv1.ListsChanged) error {
 				for _, e := range out.Removed {
@@ -113,7 +118,9 @@ func (a *app) iplistDelete() *cobra.Command {
 }
 
 func (a *app) iplistList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List entries, excluding feeds", Args: exactArgs(), Example: "  fleetctl iplist list --list deny"}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List entries, excluding feeds", Args: exactArgs(), Example: "  fleetctl iplist list --list deny",
+	}
 	list := cmd.Flags().String("list", "", "filter by list: allow, deny or gray")
 	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
@@ -136,12 +143,14 @@ func (a *app) iplistList() *cobra.Command {
 
 func (a *app) iplistCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check ADDRESS", Short: "Show which list applies to an address", Args: exactArgs("ADDRESS"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl iplist check 203.0.113.7",
+		Use: "check ADDRESS", Short: "Show which list applies to an address", Args: exactArgs("ADDRESS"),
+		ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl iplist check 203.0.113.7",
 	}
 	country := cmd.Flags().String("country", "", "country of the address, such as DE (only nodes have geolocation databases)")
 	asn := cmd.Flags().Uint32("asn", 0, "autonomous system number of the address")
 	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
-		res, err := s.CheckAddress(cmd.Context(), s.tenant, client.AddressQuery{Address: args[0], Country: *country, ASN: *asn}, s.record)
+		res, err := s.CheckAddress(cmd.Context(), s.tenant,
+			client.AddressQuery{Address: args[0], Country: *country, ASN: *asn}, s.record)
 		if err != nil {
 			return err
 		}
@@ -171,16 +180,19 @@ func (a *app) showChecked(c apiv1.ListCheckResult) error {
 		}
 	}
 	if c.LocationEntries > 0 {
-		return a.printLine("%d entries match by country, autonomous system or datacenter: use --country or --asn to check them", c.LocationEntries)
+		return a.printLine(
+			"%d entries match by country, autonomous system or datacenter: use --country or --asn to check them",
+			c.LocationEntries)
 	}
 	return nil
 }
 
 func (a *app) iplistHistory() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history [TARGET]", Short: "Show the change history of the lists", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeListTargets),
-		Long:    "Show changes to one target or to all lists, newest first, as recorded in the audit log.",
-		Example: "  fleetctl iplist history 203.0.113.7",
+		Use: "history [TARGET]", Short: "Show the change history of the lists", Args: maxArgs("TARGET"),
+		ValidArgsFunction: firstArg(a.completeListTargets),
+		Long:              "Show changes to one target or to all lists, newest first, as recorded in the audit log.",
+		Example:           "  fleetctl iplist history 203.0.113.7",
 	}
 	limit := cmd.Flags().IntP("limit", "n", 50, "maximum number of audit entries to read")
 	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
@@ -201,7 +213,10 @@ func (a *app) iplistHistory() *cobra.Command {
 			var rows [][]any
 			for _, c := range listChanges(e) {
 				if target == "" || c.target == target {
-					rows = append(rows, []any{e.Time.UTC().Format(time.RFC3339), e.Name, c.target, c.before.List, c.after.List, a.age(c.after.ExpiresAt), c.after.Reason})
+					rows = append(rows, []any{
+						e.Time.UTC().Format(time.RFC3339), e.Name, c.target, c.before.List, c.after.List,
+						a.age(c.after.ExpiresAt), c.after.Reason,
+					})
 				}
 			}
 			return rows
@@ -244,14 +259,16 @@ func listChanges(e fleet.AuditEntry) []listChange {
 	return out
 }
 
-const iplistImportLong = "Import a large list, such as a provider's address ranges, as a feed. The file has one address or range\n" +
+const iplistImportLong = "Import a large list, such as a provider's address ranges, as a feed. The file has one " +
+	"address or range\n" +
 	"per line. Text after a space, comma or # is ignored. The import replaces the feed's content and uploads\n" +
 	"only the changed chunks."
 
 func (a *app) iplistImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds),
-		Example: "  fleetctl iplist import scanners -f scanners.txt --list deny --expires 7d",
+		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exactArgs("FEED"),
+		ValidArgsFunction: firstArg(a.completeFeeds),
+		Example:           "  fleetctl iplist import scanners -f scanners.txt --list deny --expires 7d",
 	}
 	f := cmd.Flags()
 	file := f.StringP("file", "f", "", "file with the addresses; - for standard input")
@@ -311,7 +328,9 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 			return nil, fleet.Invalid("file", "%s:%d: %.60q is neither an address nor a range", file, n, text)
 		}
 		if list = append(list, p); len(list) > 2*fleet.MaxFeedPrefixes {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "file", "%s has more than %d lines; a tenant's feeds are limited to %d ranges", file, len(list)-1, fleet.MaxFeedPrefixes)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "file",
+				"%s has more than %d lines; a tenant's feeds are limited to %d ranges", file, len(list)-1,
+				fleet.MaxFeedPrefixes)
 		}
 	}
 	if err := lines.Err(); err != nil {
@@ -324,7 +343,9 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 const stageBytes = 500 << 10
 
 // importFeed uploads the chunks that the feed lacks, then replaces the feed's chunk list.
-func (a *app) importFeed(ctx context.Context, s *session, name fleet.FeedName, in apiv1.FeedWrite, prefixes []netip.Prefix) error {
+func (a *app) importFeed(
+	ctx context.Context, s *session, name fleet.FeedName, in apiv1.FeedWrite, prefixes []netip.Prefix,
+) error {
 	old, err := s.GetFeed(ctx, s.tenant, name)
 	condition := client.IfMatch(old)
 	if errors.Is(err, fleet.ErrNotFound) {
@@ -369,7 +390,8 @@ func (a *app) importFeed(ctx context.Context, s *session, name fleet.FeedName, i
 
 func (a *app) iplistExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export [FEED]", Short: "Export a feed or the individual entries", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds),
+		Use: "export [FEED]", Short: "Export a feed or the individual entries", Args: maxArgs("FEED"),
+		ValidArgsFunction: firstArg(a.completeFeeds),
 		Long: "Print a feed's addresses and ranges in the format of 'fleetctl iplist import'. Without FEED, print the\n" +
 			"individual entries with their list, expiry and reason.",
 		Example: "  fleetctl iplist export scanners > scanners.txt",
@@ -402,7 +424,10 @@ func (a *app) iplistFeeds() *cobra.Command {
 				return err
 			}
 			return printTable(s, items, header, func(f fleet.Feed) []any {
-				return []any{f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.CreatedBy, f.Reason, a.age(f.UpdatedAt)}
+				return []any{
+					f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.CreatedBy,
+					f.Reason, a.age(f.UpdatedAt),
+				}
 			})
 		}),
 	}
@@ -410,7 +435,8 @@ func (a *app) iplistFeeds() *cobra.Command {
 
 func (a *app) iplistDeleteFeed() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete-feed FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeFeeds), Example: "  fleetctl iplist delete-feed scanners",
+		Use: "delete-feed FEED", Short: "Delete a feed", Args: exactArgs("FEED"),
+		ValidArgsFunction: firstArg(a.completeFeeds), Example: "  fleetctl iplist delete-feed scanners",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			id := fleet.FeedName(args[0])
 			get := func(o client.Option) (fleet.Feed, error) { return s.GetFeed(cmd.Context(), s.tenant, id, o) }
@@ -425,13 +451,15 @@ func (a *app) iplistDeleteFeed() *cobra.Command {
 }
 
 func (a *app) completeListTargets(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ListEntryView, error) {
-		return s.ListIPListEntries(ctx, s.tenant, client.IPListFilter{}, limit)
-	}, func(v apiv1.ListEntryView) string { return v.Target })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ListEntryView, error) {
+			return s.ListIPListEntries(ctx, s.tenant, client.IPListFilter{}, limit)
+		}, func(v apiv1.ListEntryView) string { return v.Target })
 }
 
 func (a *app) completeFeeds(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Feed, error) {
-		return s.ListFeeds(ctx, s.tenant, limit)
-	}, func(v fleet.Feed) string { return string(v.Name) })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Feed, error) {
+			return s.ListFeeds(ctx, s.tenant, limit)
+		}, func(v fleet.Feed) string { return string(v.Name) })
 }

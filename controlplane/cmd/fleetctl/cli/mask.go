@@ -15,7 +15,9 @@ const maskLong = "Masks hide sensitive values in events, traces and the node's o
 	"masked, by name or by format. Add a custom mask, a rule of kind sensitive_data, for other data."
 
 func (a *app) maskCommand() *cobra.Command {
-	return commandGroup("mask", "Manage data masking rules", maskLong, a.maskAdd(), a.kindList("mask", "custom masks", fleet.RuleSensitiveData), a.deleteRule("mask", "a custom mask"), a.maskTest(), a.maskCoverage())
+	return commandGroup("mask", "Manage data masking rules", maskLong, a.maskAdd(),
+		a.kindList("mask", "custom masks", fleet.RuleSensitiveData), a.deleteRule("mask", "a custom mask"),
+		a.maskTest(), a.maskCoverage())
 }
 
 // maskFlags holds the flags that define a mask.
@@ -26,7 +28,8 @@ type maskFlags struct {
 
 func newMaskFlags(a *app, cmd *cobra.Command) *maskFlags {
 	m := &maskFlags{scope: newScopeFlags(a, cmd)}
-	cmd.Flags().StringVar(&m.pattern, "pattern", "", "RE2 regular expression; mask only the matches instead of the whole value")
+	cmd.Flags().StringVar(&m.pattern, "pattern", "",
+		"RE2 regular expression; mask only the matches instead of the whole value")
 	return m
 }
 
@@ -42,7 +45,9 @@ func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
 func (a *app) maskAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add", Short: "Mask a parameter, a point or a pattern", Long: maskLong, Args: exactArgs(),
-		Example: "  fleetctl mask add --parameter customer_number\n  fleetctl mask add --pattern 'K-[0-9]{6}' --comment 'numbers of contracts'\n  fleetctl mask add --host shop.example.com --point '[[\"post\"],[\"json_doc\"],[\"hash\",\"address\"]]'",
+		Example: "  fleetctl mask add --parameter customer_number\n  fleetctl mask add --pattern 'K-[0-9]{6}' " +
+			"--comment 'numbers of contracts'\n  fleetctl mask add --host shop.example.com --point " +
+			"'[[\"post\"],[\"json_doc\"],[\"hash\",\"address\"]]'",
 	}
 	id := cmd.Flags().String("id", "", "rule ID (default: generated)")
 	m := newMaskFlags(a, cmd)
@@ -65,7 +70,8 @@ func (a *app) maskTest() *cobra.Command {
 		Long: `Show each value of a request before and after masking. An event contains only a short excerpt of the value that matched a
 rule, and never more than AFTER shows. Use --parameter, --point or --pattern to try a mask before adding it. The request is
 sent to the control plane and is not stored.`,
-		Example: "  fleetctl mask test --curl \"curl 'https://shop.example.com/login' -d 'user=alice&password=secret'\"\n  fleetctl mask test --request request.txt --parameter customer_number",
+		Example: "  fleetctl mask test --curl \"curl 'https://shop.example.com/login' -d " +
+			"'user=alice&password=secret'\"\n  fleetctl mask test --request request.txt --parameter customer_number",
 	}
 	r, m := newRequestFlags(cmd), newMaskFlags(a, cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -95,7 +101,8 @@ sent to the control plane and is not stored.`,
 
 // maskReasons maps a built-in masking cause to its description.
 var maskReasons = map[string]string{
-	"default": "always masked", "unparsed": "could not be parsed", "nested": "contains a masked value", "text": "contains a secret",
+	"default": "always masked", "unparsed": "could not be parsed", "nested": "contains a masked value",
+	"text":      "contains a secret",
 	"container": "only the matching field is sent", "missing": "everything is masked",
 }
 
@@ -111,7 +118,8 @@ func (a *app) showMasked(m apiv1.MaskTestResult) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	return a.printLine("\nAn event for this request would contain: %s %s, masked %s", m.Method, m.Path, orNone(strings.Join(m.MaskedPoints, ", ")))
+	return a.printLine("\nAn event for this request would contain: %s %s, masked %s", m.Method, m.Path,
+		orNone(strings.Join(m.MaskedPoints, ", ")))
 }
 
 func (a *app) maskCoverage() *cobra.Command {

@@ -24,7 +24,8 @@ func (a *app) modeCommand() *cobra.Command {
 }
 
 func modeFlag(cmd *cobra.Command) *string {
-	mode := cmd.Flags().String("mode", "", "protection mode: off, monitoring, safe_blocking, block or inherit (new hosts start in monitoring)")
+	mode := cmd.Flags().String("mode", "",
+		"protection mode: off, monitoring, safe_blocking, block or inherit (new hosts start in monitoring)")
 	completeFlag(cmd, "mode", completeWords(hostModes()...))
 	return mode
 }
@@ -42,7 +43,8 @@ func checkMode(m fleet.Mode) error {
 
 func (a *app) modeGet() *cobra.Command {
 	return &cobra.Command{
-		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"), Annotations: allowStale(),
+		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com",
+		Args: exactArgs("HOST"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			name, err := hostname.Canonical(args[0])
@@ -60,7 +62,8 @@ func (a *app) modeGet() *cobra.Command {
 
 func (a *app) modeSet() *cobra.Command {
 	return &cobra.Command{
-		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Set the mode of a host", Long: modeLong, Example: "  fleetctl mode set shop.example.com block", Args: exactArgs("HOST", "MODE"),
+		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Set the mode of a host", Long: modeLong,
+		Example: "  fleetctl mode set shop.example.com block", Args: exactArgs("HOST", "MODE"),
 		ValidArgsFunction: perArg(a.completeHosts, completeWords(hostModes()...)),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			m := fleet.Mode(args[1])
@@ -69,7 +72,8 @@ func (a *app) modeSet() *cobra.Command {
 			}
 			edit := func(apiv1.HostView) (apiv1.HostUpdate, error) { return apiv1.HostUpdate{Mode: &m}, nil }
 			return a.editHost(cmd, args[0], edit, func(h apiv1.HostView) error {
-				return a.printLine("mode of %s set to %s; follow the deployment with 'fleetctl ruleset status --kind config'", h.Name, h.Spec.Mode)
+				return a.printLine("mode of %s set to %s; follow the deployment with 'fleetctl ruleset status --kind config'",
+					h.Name, h.Spec.Mode)
 			})
 		},
 	}

@@ -16,7 +16,9 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	return commandGroup("node", "Manage edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
+	return commandGroup("node", "Manage edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true),
+		a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(),
+		a.nodeJoinToken())
 }
 
 func (a *app) nodeList() *cobra.Command {
@@ -29,14 +31,19 @@ func (a *app) nodeList() *cobra.Command {
 	}
 	overdue := cmd.Flags().Bool("overdue", false, "only nodes with an overdue release or operating system update")
 	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
-		header := []string{"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES"}
+		header := []string{
+			"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES",
+		}
 		items, err := s.ListNodes(cmd.Context(), client.NodeFilter{Overdue: *overdue}, s.recordItems)
 		if err != nil {
 			return err
 		}
 		return printTable(s, items, header, func(n apiv1.NodeView) []any {
 			o := n.Observed
-			return []any{n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software, releaseStatusText(n), patchesText(n), addressesText(n.Node)}
+			return []any{
+				n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software,
+				releaseStatusText(n), patchesText(n), addressesText(n.Node),
+			}
 		})
 	})
 	return cmd
@@ -89,7 +96,9 @@ func addressesText(n fleet.Node) string {
 
 func (a *app) nodeShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NODE", Short: "Show a node and its deployed configuration", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"), Annotations: allowStale(),
+		Use: "show NODE", Short: "Show a node and its deployed configuration",
+		Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"),
+		Annotations:       allowStale(),
 		ValidArgsFunction: firstArg(a.completeNodes),
 	}
 	watch := watchFlag(cmd)
@@ -172,7 +181,9 @@ func (a *app) showNode(v apiv1.NodeView) error {
 }
 
 // editNode applies the update that edit returns and records the response. It fails on a concurrent modification.
-func (s *session) editNode(ctx context.Context, id fleet.NodeID, edit func(fleet.Node) apiv1.NodePatch) (updated fleet.Node, err error) {
+func (s *session) editNode(
+	ctx context.Context, id fleet.NodeID, edit func(fleet.Node) apiv1.NodePatch,
+) (updated fleet.Node, err error) {
 	get := func(o client.Option) (apiv1.NodeView, error) { return s.GetNode(ctx, id, o) }
 	err = modify(get, func(n apiv1.NodeView) error {
 		updated, err = s.UpdateNode(ctx, id, edit(n.Node), client.IfMatch(n), s.record)
@@ -183,12 +194,14 @@ func (s *session) editNode(ctx context.Context, id fleet.NodeID, edit func(fleet
 
 // nodeCordon returns the cordon or uncordon command.
 func (a *app) nodeCordon(cordon bool) *cobra.Command {
-	name, short, done := "cordon", "Remove a node from DNS and assign it no new work", "node %s cordoned: it is removed from DNS and keeps serving remaining clients"
+	name, short, done := "cordon", "Remove a node from DNS and assign it no new work",
+		"node %s cordoned: it is removed from DNS and keeps serving remaining clients"
 	if !cordon {
 		name, short, done = "uncordon", "Return a cordoned node to service", "node %s uncordoned"
 	}
 	return &cobra.Command{
-		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exactArgs("NODE"),
+		ValidArgsFunction: firstArg(a.completeNodes),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			edit := func(fleet.Node) apiv1.NodePatch { return apiv1.NodePatch{Cordoned: &cordon} }
 			n, err := s.editNode(cmd.Context(), fleet.NodeID(args[0]), edit)
@@ -202,7 +215,8 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 
 func (a *app) nodeRevoke() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revoke NODE", Short: "Permanently revoke a node's identity", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Use: "revoke NODE", Short: "Permanently revoke a node's identity", Args: exactArgs("NODE"),
+		ValidArgsFunction: firstArg(a.completeNodes),
 		Long: "Permanently revoke a node's identity. The node is removed from DNS and receives no further\n" +
 			"configuration. Its name cannot be reused.",
 		Example: "  fleetctl node revoke n1 --yes",
@@ -227,7 +241,8 @@ func (a *app) nodeRevoke() *cobra.Command {
 func (a *app) nodeJoinToken() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "join-token", Short: "Create a single-use join token for a node", Args: exactArgs(),
-		Long:    "Create a single-use join token for a node. The token is shown only once and is the only text written\nto standard output.",
+		Long: "Create a single-use join token for a node. The token is shown only once and is the only text " +
+			"written\nto standard output.",
 		Example: "  fleetctl node join-token --group default --region eu --ttl 5m > join-token",
 	}
 	var groupName, region string
@@ -306,9 +321,10 @@ func (a *app) showSystem(t *table, v apiv1.NodeView) {
 
 func (a *app) nodeLabel() *cobra.Command {
 	return &cobra.Command{
-		Use: "label NODE NAME=VALUE", Short: "Set or remove a node label", Args: exactArgs("NODE", "NAME=VALUE"), ValidArgsFunction: firstArg(a.completeNodes),
-		Long:    "Set a node label, which rollout waves can select on. An empty value removes the label.",
-		Example: "  fleetctl node label n1 tier=internal\n  fleetctl node label n1 tier=",
+		Use: "label NODE NAME=VALUE", Short: "Set or remove a node label", Args: exactArgs("NODE", "NAME=VALUE"),
+		ValidArgsFunction: firstArg(a.completeNodes),
+		Long:              "Set a node label, which rollout waves can select on. An empty value removes the label.",
+		Example:           "  fleetctl node label n1 tier=internal\n  fleetctl node label n1 tier=",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, value, ok := strings.Cut(args[1], "=")
 			if !ok {
@@ -337,7 +353,8 @@ func (a *app) nodeLabel() *cobra.Command {
 
 func (a *app) nodeUnlock() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unlock NODE", Short: "Unlock a node after a clone was detected", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Use: "unlock NODE", Short: "Unlock a node after a clone was detected", Args: exactArgs("NODE"),
+		ValidArgsFunction: firstArg(a.completeNodes),
 		Long: "Unlock a node. A node is locked when two machines use its identity, for example after a disk was\n" +
 			"cloned. Both keep serving but receive no updates.\n\n" +
 			"First stop the duplicate and delete its data directory, or the node is locked again. The machine that\n" +
@@ -358,17 +375,20 @@ func (a *app) nodeUnlock() *cobra.Command {
 func (a *app) nodeUpgrade() *cobra.Command {
 	var in apiv1.NodeUpgrade
 	cmd := &cobra.Command{
-		Use: "upgrade NODE…", Short: "Upgrade self-managed nodes", Args: variadicArgs("NODE"), ValidArgsFunction: a.completeNodes,
+		Use: "upgrade NODE…", Short: "Upgrade self-managed nodes", Args: variadicArgs("NODE"),
+		ValidArgsFunction: a.completeNodes,
 		Long: "Upgrade self-managed nodes, starting with one canary. A node that regresses rolls back automatically.\n" +
 			"Vendor-managed nodes are upgraded with 'fleetctl rollout start'.\n\n" +
 			"On a terminal the command shows progress. Ctrl-C detaches without stopping the upgrade.\n" +
 			"Exits 7 if the release is rolled back.",
-		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait\n  fleetctl node upgrade n1 n2 --ruleset --to 1.4.0",
+		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait\n  " +
+			"fleetctl node upgrade n1 n2 --ruleset --to 1.4.0",
 	}
 	cmd.Flags().StringVar(&in.Release, "to", "", "target release (default: the newest)")
 	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "upgrade the managed rules; requires naming all nodes of the group")
 	cmd.Flags().BoolVar(&in.AllowOutage, "allow-outage", false, "allow upgrading the only node in a region")
-	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false,
+		"proceed despite open critical findings; requires --reason")
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the upgrade in progress instead of waiting for it")
 	completeFlag(cmd, "to", a.completeReleases)
 	f := followFlags(cmd)
@@ -387,7 +407,8 @@ func (a *app) nodeUpgrade() *cobra.Command {
 
 func (a *app) nodeWeight() *cobra.Command {
 	return &cobra.Command{
-		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exactArgs("NODE", "WEIGHT"), ValidArgsFunction: firstArg(a.completeNodes),
+		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exactArgs("NODE", "WEIGHT"),
+		ValidArgsFunction: firstArg(a.completeNodes),
 		Long: "Set a node's share of DNS answers, from 1 to 100. 0 restores the default of 10. A node with weight 5\n" +
 			"among nodes with weight 10 appears in every second answer.",
 		Example: "  fleetctl node weight n1 5 --reason 'half the size'",
@@ -411,7 +432,8 @@ func (a *app) nodeWeight() *cobra.Command {
 }
 
 func (a *app) completeNodes(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeView, error) {
-		return s.ListNodes(ctx, client.NodeFilter{}, limit)
-	}, func(v apiv1.NodeView) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeView, error) {
+			return s.ListNodes(ctx, client.NodeFilter{}, limit)
+		}, func(v apiv1.NodeView) string { return string(v.ID) })
 }

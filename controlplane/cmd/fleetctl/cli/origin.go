@@ -20,14 +20,16 @@ const originLong = "An origin is a server behind a host. It is a URL with scheme
 	"spec."
 
 func (a *app) originCommand() *cobra.Command {
-	return commandGroup("origin", "Manage a host's origin servers", originLong, a.originList(), a.originHealth(), a.originAdd(), a.originSet(), a.originRemove())
+	return commandGroup("origin", "Manage a host's origin servers", originLong, a.originList(), a.originHealth(),
+		a.originAdd(), a.originSet(), a.originRemove())
 }
 
 func (a *app) originList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list HOST", Short: "List a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "List a host's origins and their TLS verification settings. With -o json, print the whole host.",
-		Example: "  fleetctl origin list shop.example.com",
+		Use: "list HOST", Short: "List a host's origins", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
+		Long:              "List a host's origins and their TLS verification settings. With -o json, print the whole host.",
+		Example:           "  fleetctl origin list shop.example.com",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			name, err := hostname.Canonical(args[0])
 			if err != nil {
@@ -59,12 +61,16 @@ func (a *app) showOrigins(h apiv1.HostView) error {
 
 func (a *app) originAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add HOST URL", Short: "Add an origin to a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "Add an origin to a host, or replace the TLS verification settings of an existing origin.",
-		Example: "  fleetctl origin add shop.example.com https://203.0.113.11\n  fleetctl origin add shop.example.com https://203.0.113.12:8443 --server-name origin.example.com --ca origin-ca.pem",
+		Use: "add HOST URL", Short: "Add an origin to a host", Args: exactArgs("HOST", "URL"),
+		ValidArgsFunction: firstArg(a.completeHosts),
+		Long:              "Add an origin to a host, or replace the TLS verification settings of an existing origin.",
+		Example: "  fleetctl origin add shop.example.com https://203.0.113.11\n  fleetctl origin add " +
+			"shop.example.com https://203.0.113.12:8443 --server-name origin.example.com --ca origin-ca.pem",
 	}
-	name := cmd.Flags().String("server-name", "", "name to verify in the origin's certificate (default: the URL's hostname, or HOST if the URL has an IP address)")
-	file := cmd.Flags().String("ca", "", "file with the CA certificates (PEM) that verify the origin (default: the nodes' trust store)")
+	name := cmd.Flags().String("server-name", "",
+		"name to verify in the origin's certificate (default: the URL's hostname, or HOST if the URL has an IP address)")
+	file := cmd.Flags().String("ca", "",
+		"file with the CA certificates (PEM) that verify the origin (default: the nodes' trust store)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		o := fleet.Origin{URL: args[1], ServerName: *name}
 		if err := o.Validate(); err != nil {
@@ -89,17 +95,22 @@ func (a *app) originAdd() *cobra.Command {
 
 func (a *app) originRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "remove HOST URL", Short: "Remove an origin from a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "Remove an origin from a host. In-flight requests complete normally. The last origin cannot be removed.",
+		Use: "remove HOST URL", Short: "Remove an origin from a host", Args: exactArgs("HOST", "URL"),
+		ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Remove an origin from a host. In-flight requests complete normally. The last origin " +
+			"cannot be removed.",
 		Example: "  fleetctl origin remove shop.example.com https://203.0.113.11",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.editHost(cmd, args[0], func(h apiv1.HostView) (apiv1.HostUpdate, error) {
-				origins := slices.DeleteFunc(slices.Clone(h.Spec.Origins), func(o fleet.Origin) bool { return o.URL == args[1] })
+				origins := slices.DeleteFunc(slices.Clone(h.Spec.Origins),
+					func(o fleet.Origin) bool { return o.URL == args[1] })
 				switch {
 				case len(origins) == len(h.Spec.Origins):
-					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrNotFound, "origin", "host %s has no origin %s: see 'fleetctl origin list %s'", h.Name, args[1], h.Name)
+					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrNotFound, "origin",
+						"host %s has no origin %s: see 'fleetctl origin list %s'", h.Name, args[1], h.Name)
 				case len(origins) == 0:
-					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrConflict, "origin", "%s is the last origin of %s: add another first", args[1], h.Name)
+					return apiv1.HostUpdate{}, fleet.NewError(fleet.ErrConflict, "origin",
+						"%s is the last origin of %s: add another first", args[1], h.Name)
 				}
 				return apiv1.HostUpdate{Origins: &origins}, nil
 			}, func(h apiv1.HostView) error { return a.printLine("host %s no longer forwards to %s", h.Name, args[1]) })
@@ -113,7 +124,8 @@ const originHealthLong = "Show the health of a host's origins and the expiry of 
 
 func (a *app) originHealth() *cobra.Command {
 	return &cobra.Command{
-		Use: "health HOST", Aliases: []string{"check"}, Short: "Show the health of a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "health HOST", Aliases: []string{"check"}, Short: "Show the health of a host's origins",
+		Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    originHealthLong,
 		Example: "  fleetctl origin health shop.example.com",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
@@ -167,9 +179,11 @@ const originSetLong = "Set or remove the client certificate that nodes present t
 
 func (a *app) originSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set HOST URL", Short: "Set the client certificate for an origin", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    originSetLong,
-		Example: "  fleetctl origin set shop.example.com https://203.0.113.10 --client-cert edge.pem --client-key edge.key\n  fleetctl origin set shop.example.com https://203.0.113.10 --no-client-cert",
+		Use: "set HOST URL", Short: "Set the client certificate for an origin", Args: exactArgs("HOST", "URL"),
+		ValidArgsFunction: firstArg(a.completeHosts),
+		Long:              originSetLong,
+		Example: "  fleetctl origin set shop.example.com https://203.0.113.10 --client-cert edge.pem --client-key " +
+			"edge.key\n  fleetctl origin set shop.example.com https://203.0.113.10 --no-client-cert",
 	}
 	cert := cmd.Flags().String("client-cert", "", "file with the certificate and its intermediates (PEM, leaf first)")
 	key := cmd.Flags().String("client-key", "", "file with the private key (unencrypted PEM)")
@@ -187,7 +201,8 @@ func (a *app) originSet() *cobra.Command {
 			return err
 		}
 		if *none {
-			if _, err := s.DeleteOriginCertificate(cmd.Context(), s.tenant, name, apiv1.OriginCertDelete{Origin: args[1]}, s.record); err != nil {
+			if _, err := s.DeleteOriginCertificate(cmd.Context(), s.tenant, name,
+				apiv1.OriginCertDelete{Origin: args[1]}, s.record); err != nil {
 				return err
 			}
 			return s.report("client certificate for %s removed", args[1])
@@ -215,7 +230,8 @@ func readPEM(file, field string, limit int) (string, error) {
 		return "", fleet.Invalid(field, "read %s: %v", file, err)
 	}
 	if info.Size() > int64(limit) || !info.Mode().IsRegular() {
-		return "", fleet.NewError(fleet.ErrTooLarge, field, "%s is not a regular file of at most %d bytes: use a PEM file", file, limit)
+		return "", fleet.NewError(fleet.ErrTooLarge, field,
+			"%s is not a regular file of at most %d bytes: use a PEM file", file, limit)
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {

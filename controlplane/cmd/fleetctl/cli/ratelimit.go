@@ -20,13 +20,16 @@ const rateLimitLong = "A rate limit is a rule that limits requests per client or
 	"host."
 
 func (a *app) rateLimitCommand() *cobra.Command {
-	return commandGroup("ratelimit", "Manage rate limits", rateLimitLong, a.rateLimitAdd(), a.rateLimitList(), a.rateLimitStatus(), a.rateLimitDelete())
+	return commandGroup("ratelimit", "Manage rate limits", rateLimitLong, a.rateLimitAdd(), a.rateLimitList(),
+		a.rateLimitStatus(), a.rateLimitDelete())
 }
 
 func (a *app) rateLimitAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exactArgs("RATE"), ValidArgsFunction: cobra.NoFileCompletions,
-		Example: "  fleetctl ratelimit add 5/m --host shop.example.com --path /login\n  fleetctl ratelimit add 100/s --burst 200 --delay 500ms --point '[[\"header\",\"X-API-KEY\"]]'",
+		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exactArgs("RATE"),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  fleetctl ratelimit add 5/m --host shop.example.com --path /login\n  fleetctl ratelimit add 100/s " +
+			"--burst 200 --delay 500ms --point '[[\"header\",\"X-API-KEY\"]]'",
 	}
 	f := cmd.Flags()
 	burst := f.Int("burst", 0, "burst size (default: the rate's request count)")
@@ -35,7 +38,8 @@ func (a *app) rateLimitAdd() *cobra.Command {
 	scope := &scopeFlags{}
 	f.StringVar(&scope.host, "host", "", "limit to this host (default: all of the tenant's hosts)")
 	f.StringVar(&scope.path, "path", "", "limit to this path; * matches one segment and ** any number, as in /users/*/orders")
-	f.StringVar(&scope.point, "point", "", "count by the value at this point instead of by client, as JSON such as [[\"header\",\"X-API-KEY\"]]")
+	f.StringVar(&scope.point, "point", "",
+		"count by the value at this point instead of by client, as JSON such as [[\"header\",\"X-API-KEY\"]]")
 	conditions := f.StringArray("condition", nil, "condition as type:point=value, such as equal:method=POST; repeatable")
 	f.StringVar(&scope.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
 	f.StringVar(&scope.comment, "comment", "", "comment to store with the rule")
@@ -63,7 +67,8 @@ func (a *app) rateLimitAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return s.report("rate limit %s added: %s; follow the deployment with 'fleetctl ruleset status --wait'", r.ID, limitText(*r.Spec.RateLimit))
+		return s.report("rate limit %s added: %s; follow the deployment with 'fleetctl ruleset status --wait'", r.ID,
+			limitText(*r.Spec.RateLimit))
 	}
 	return cmd
 }
@@ -126,7 +131,8 @@ func (a *app) rateLimitList() *cobra.Command {
 			}
 			t := newTable(a.Out, "RULE", "LIMIT", "COUNTED BY", "CONDITIONS", "EXPIRES", "COMMENT")
 			for _, r := range list {
-				t.row(r.ID, ruleText(r.Spec), countedBy(r.Spec), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment)
+				t.row(r.ID, ruleText(r.Spec), countedBy(r.Spec), conditionsText(r.Spec.Conditions),
+					ruleExpiryText(r), r.Spec.Comment)
 			}
 			return t.flush()
 		}),
@@ -147,7 +153,8 @@ const statusEvents = 1_000
 
 func (a *app) rateLimitStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show recent rejections per rate limit", Args: exactArgs(), Example: "  fleetctl ratelimit status --since 24h",
+		Use: "status", Short: "Show recent rejections per rate limit", Args: exactArgs(),
+		Example: "  fleetctl ratelimit status --since 24h",
 		Long: "Show how many requests and clients each rate limit rejected, based on the newest 1000 events.\n" +
 			"Nodes report the first few identical rejections and count the rest.",
 	}
@@ -204,7 +211,8 @@ func (a *app) rateLimitStatus() *cobra.Command {
 
 func (a *app) rateLimitDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Short: "Delete a rate limit", Args: exactArgs("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: firstArg(a.completeRules),
+		Use: "delete RULE", Short: "Delete a rate limit", Args: exactArgs("RULE"),
+		Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: firstArg(a.completeRules),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			return s.deleteRule(cmd.Context(), "rate limit", fleet.RuleID(args[0]))
 		}),

@@ -22,12 +22,15 @@ func (a *app) regionList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r apiv1.RegionStatus) []any {
-				if r.Withdrawn == nil {
-					return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, "in dns", "", ""}
-				}
-				return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, regionState(r.Region), a.age(r.Withdrawn.At), r.Withdrawn.Reason}
-			})
+			return printTable(s, items, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"},
+				func(r apiv1.RegionStatus) []any {
+					if r.Withdrawn == nil {
+						return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, "in dns", "", ""}
+					}
+					return []any{
+						r.Name, r.Nodes, r.Healthy, r.InDNS, regionState(r.Region), a.age(r.Withdrawn.At), r.Withdrawn.Reason,
+					}
+				})
 		}),
 	}
 }
@@ -44,7 +47,8 @@ func regionState(r fleet.Region) string {
 
 func (a *app) regionShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show REGION", Short: "Show a region", Example: "  fleetctl region show eu", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
+		Use: "show REGION", Short: "Show a region", Example: "  fleetctl region show eu", Args: exactArgs("REGION"),
+		ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			r, err := s.GetRegion(cmd.Context(), fleet.RegionName(args[0]), s.record)
 			if err != nil {
@@ -70,12 +74,14 @@ func (a *app) regionShow() *cobra.Command {
 
 func (a *app) regionWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw REGION", Short: "Withdraw a region's nodes from DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
+		Use: "withdraw REGION", Short: "Withdraw a region's nodes from DNS", Args: exactArgs("REGION"),
+		ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		Long: "Withdraw a region's nodes from DNS. New clients go to other regions and existing connections finish.\n" +
 			"Resolvers cache the old addresses for the zone's TTL of 20s.\n\n" +
 			"The command fails if a group or a region-bound host would have no healthy node left. With --force,\n" +
 			"those hosts have no address until the region is restored.",
-		Example: "  fleetctl region withdraw eu --reason 'data center power outage'\n  fleetctl region withdraw eu --force --reason 'seized'",
+		Example: "  fleetctl region withdraw eu --reason 'data center power outage'\n  fleetctl region withdraw eu " +
+			"--force --reason 'seized'",
 	}
 	force := cmd.Flags().Bool("force", false, "withdraw even if some hosts become unreachable")
 	yes := yesFlag(cmd)
@@ -93,16 +99,18 @@ func (a *app) regionWithdraw() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return s.report("region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s", r.Name)
+		return s.report("region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s",
+			r.Name)
 	}
 	return cmd
 }
 
 func (a *app) regionRestore() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore REGION", Short: "Restore a region's nodes to DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
-		Long:    "Restore a region's nodes to DNS. Each node returns after it has been healthy for dns.bake.",
-		Example: "  fleetctl region restore eu --reason 'power is back'",
+		Use: "restore REGION", Short: "Restore a region's nodes to DNS", Args: exactArgs("REGION"),
+		ValidArgsFunction: firstArg(a.completeEdgeRegions),
+		Long:              "Restore a region's nodes to DNS. Each node returns after it has been healthy for dns.bake.",
+		Example:           "  fleetctl region restore eu --reason 'power is back'",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			r, err := s.RestoreRegion(cmd.Context(), fleet.RegionName(args[0]), s.record)
 			if err != nil {
@@ -115,7 +123,8 @@ func (a *app) regionRestore() *cobra.Command {
 
 // completeEdgeRegions completes node regions.
 func (a *app) completeEdgeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RegionStatus, error) {
-		return s.ListRegions(ctx, limit)
-	}, func(v apiv1.RegionStatus) string { return string(v.Name) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RegionStatus, error) {
+			return s.ListRegions(ctx, limit)
+		}, func(v apiv1.RegionStatus) string { return string(v.Name) })
 }

@@ -22,9 +22,12 @@ import (
 )
 
 func (a *app) releaseCommand() *cobra.Command {
-	return commandGroup("release", "Manage releases of binaries, managed rules and patch plans", "Releases are signed offline and stored by the members. Nodes run only signed releases.\n"+
-		"Publishing a release does not deploy it: use 'fleetctl rollout start'.",
-		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releaseRules(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
+	return commandGroup("release", "Manage releases of binaries, managed rules and patch plans",
+		"Releases are signed offline and stored by the members. Nodes run only signed releases.\n"+
+			"Publishing a release does not deploy it: use 'fleetctl rollout start'.",
+		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(),
+		a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releaseRules(), a.releasePatch(),
+		a.releasePull(), a.releaseExport(), a.releaseImport())
 }
 
 func (a *app) releaseAdd() *cobra.Command {
@@ -32,19 +35,25 @@ func (a *app) releaseAdd() *cobra.Command {
 	var until string
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE VERSION", Short: "Add a release to a release list for signing", Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
+		Use: "add FILE VERSION", Short: "Add a release to a release list for signing",
+		Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
 		Long: "Add a release to the release list in FILE for signing. This command works offline.\n\n" +
 			"--follows lists the versions that can upgrade directly. Other nodes must upgrade to one of them first.",
-		Example: "  fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json,provenance.json",
+		Example: "  fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor " +
+			"linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json,provenance.json",
 	}
 	cmd.Flags().StringSliceVar(&workers, "worker", nil, "edgenode binary as PLATFORM=FILE; repeatable")
-	cmd.Flags().StringSliceVar(&supervisors, "supervisor", nil, "edgesupervisor binary as PLATFORM=FILE (default: nodes keep their supervisor)")
+	cmd.Flags().StringSliceVar(&supervisors, "supervisor", nil,
+		"edgesupervisor binary as PLATFORM=FILE (default: nodes keep their supervisor)")
 	cmd.Flags().StringSliceVar(&attach, "attach", nil, "files to attach, such as sbom.json and provenance.json")
 	cmd.Flags().StringSliceVar(&follows, "follows", nil, "versions that can upgrade directly to this release, such as 1.3.*")
 	cmd.Flags().StringVar(&until, "supported-until", "", "end-of-life date, such as 2027-12-31")
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		n := fleet.NodeRelease{Version: args[1], UpgradesFrom: follows, Binaries: map[string]fleet.Binaries{}, Attachments: map[string]fleet.Content{}}
+		n := fleet.NodeRelease{
+			Version: args[1], UpgradesFrom: follows, Binaries: map[string]fleet.Binaries{},
+			Attachments: map[string]fleet.Content{},
+		}
 		if until != "" {
 			var err error
 			if n.SupportedUntil, err = time.Parse(time.DateOnly, until); err != nil {
@@ -75,7 +84,9 @@ func (a *app) releaseAdd() *cobra.Command {
 			}
 			n.Attachments[filepath.Base(path)] = c
 		}
-		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) { return r.Add(n, a.Now().Add(expires)) })
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) {
+			return r.Add(n, a.Now().Add(expires))
+		})
 	}
 	return cmd
 }
@@ -97,14 +108,16 @@ func hashFile(path string) (c fleet.Content, err error) {
 
 func (a *app) releasePublish() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Publish a signed release list and upload the binaries, attachments and managed rules that it references.\n" +
 			"New managed rules are validated first. Nodes run a release only after a rollout. Publishing is\n" +
 			"idempotent, so an interrupted publish can be rerun.",
 		Example: "  fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json,provenance.json",
 	}
 	paths := cmd.Flags().StringSlice("upload", nil, "files referenced by the releases")
-	reset := cmd.Flags().Bool("reset", false, "replace the published list after its keys were lost; nodes must be given the new root metadata")
+	reset := cmd.Flags().Bool("reset", false,
+		"replace the published list after its keys were lost; nodes must be given the new root metadata")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := a.readRepository(args[0])
 		if err != nil {
@@ -139,7 +152,9 @@ type releaseFile struct {
 }
 
 // publish uploads files and publishes r, which was read from path.
-func (a *app) publish(ctx context.Context, s *session, path string, r release.Repository, reset bool, files []releaseFile) error {
+func (a *app) publish(
+	ctx context.Context, s *session, path string, r release.Repository, reset bool, files []releaseFile,
+) error {
 	missing, err := missingSignatures(path, r)
 	if err != nil {
 		return err
@@ -153,7 +168,9 @@ func (a *app) publish(ctx context.Context, s *session, path string, r release.Re
 	}
 	for _, f := range files {
 		if !slices.Contains(referenced, f.Content) {
-			return fleet.Invalid("file", "no release in %s references the file with digest %s: add it with 'fleetctl release add', or omit it", path, f.Digest.Short())
+			return fleet.Invalid("file",
+				"no release in %s references the file with digest %s: add it with 'fleetctl release add', or omit it",
+				path, f.Digest.Short())
 		}
 		if err := s.UploadReleaseFile(ctx, f.Digest, f.body, f.Size); err != nil {
 			return err
@@ -163,7 +180,9 @@ func (a *app) publish(ctx context.Context, s *session, path string, r release.Re
 	if err != nil {
 		return err
 	}
-	return s.report("published: %s; a release can be deployed once 'fleetctl release list' or 'fleetctl ruleset list' shows it as available", releaseNames(p.Releases, p.Rules))
+	return s.report(
+		"published: %s; a release can be deployed once 'fleetctl release list' or 'fleetctl ruleset list' shows it as available",
+		releaseNames(p.Releases, p.Rules))
 }
 
 // releaseNames formats the versions of binary releases and managed rules as one list.
@@ -183,8 +202,13 @@ func (a *app) releaseList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r apiv1.NodeRelease) []any {
-				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), joinComma(r.UpgradesFrom), joinComma(slices.Sorted(maps.Keys(r.Binaries))), a.endOfLifeText(r.SupportedUntil), r.Ring}
+			return printTable(s, items, []string{
+				"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING",
+			}, func(r apiv1.NodeRelease) []any {
+				return []any{
+					r.Version, r.Digest.Short(), yesNo(r.Available), joinComma(r.UpgradesFrom),
+					joinComma(slices.Sorted(maps.Keys(r.Binaries))), a.endOfLifeText(r.SupportedUntil), r.Ring,
+				}
 			})
 		}),
 	}
@@ -204,8 +228,9 @@ func (a *app) endOfLifeText(t time.Time) string {
 
 func (a *app) releaseShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show VERSION", Short: "Show a release and its files", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
-		Example: "  fleetctl release show 1.4.2",
+		Use: "show VERSION", Short: "Show a release and its files", Args: exactArgs("VERSION"),
+		ValidArgsFunction: firstArg(a.completeReleases),
+		Example:           "  fleetctl release show 1.4.2",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			all, err := s.ListReleases(cmd.Context())
 			if err != nil {
@@ -213,7 +238,8 @@ func (a *app) releaseShow() *cobra.Command {
 			}
 			i := slices.IndexFunc(all, func(r apiv1.NodeRelease) bool { return r.Version == args[0] })
 			if i < 0 {
-				return fleet.NewError(fleet.ErrNotFound, "version", "release %s not found: see 'fleetctl release list'", args[0])
+				return fleet.NewError(fleet.ErrNotFound, "version", "release %s not found: see 'fleetctl release list'",
+					args[0])
 			}
 			r := all[i]
 			if a.isJSON() {
@@ -244,7 +270,8 @@ func (a *app) releaseShow() *cobra.Command {
 func (a *app) releaseWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE VERSION", Short: "Withdraw a release from a release list", Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
+		Use: "withdraw FILE VERSION", Short: "Withdraw a release from a release list",
+		Args: exactArgs("FILE", "VERSION"), ValidArgsFunction: completeFiles,
 		Long: "Remove a release from the release list in FILE. Once the list is signed and published, no node installs\n" +
 			"the release or rolls back to it. Nodes that already run it continue until the next rollout.",
 		Example: "  fleetctl release withdraw releases.json 1.4.2",
@@ -260,8 +287,10 @@ func (a *app) releaseWithdraw() *cobra.Command {
 
 func (a *app) releaseEOL() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "eol VERSION", Short: "Set a release's end-of-life date", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
-		Long:    "Set a release's end-of-life date. The date is informational: nodes can still run the release afterward.",
+		Use: "eol VERSION", Short: "Set a release's end-of-life date", Args: exactArgs("VERSION"),
+		ValidArgsFunction: firstArg(a.completeReleases),
+		Long: "Set a release's end-of-life date. The date is informational: nodes can still run the " +
+			"release afterward.",
 		Example: "  fleetctl release eol 1.3.0 --at 2027-06-30",
 	}
 	at := cmd.Flags().String("at", "", "end-of-life date, such as 2027-06-30")
@@ -284,8 +313,9 @@ func (a *app) releaseEOL() *cobra.Command {
 
 func (a *app) releasePull() *cobra.Command {
 	return &cobra.Command{
-		Use: "pull FILE", Short: "Download the published release list for editing", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
-		Example: "  fleetctl release pull releases.json",
+		Use: "pull FILE", Short: "Download the published release list for editing", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
+		Example:           "  fleetctl release pull releases.json",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			r, err := s.GetRepository(cmd.Context())
 			if err != nil {
@@ -301,34 +331,39 @@ func (a *app) releasePull() *cobra.Command {
 
 // completeReleases completes binary release versions.
 func (a *app) completeReleases(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeRelease, error) {
-		return s.ListReleases(ctx, limit)
-	}, func(v apiv1.NodeRelease) string { return v.Version })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.NodeRelease, error) {
+			return s.ListReleases(ctx, limit)
+		}, func(v apiv1.NodeRelease) string { return v.Version })
 }
 
 func (a *app) releasePromote() *cobra.Command {
 	var in apiv1.ReleasePromote
 	cmd := &cobra.Command{
-		Use: "promote VERSION", Short: "Promote a release to the next ring", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
+		Use: "promote VERSION", Short: "Promote a release to the next ring", Args: exactArgs("VERSION"),
+		ValidArgsFunction: firstArg(a.completeReleases),
 		Long: "Make a release available to the node groups of the next ring. A new release is available to ring 0,\n" +
 			"the default ring of a group. Promotion requires a successful rollout in the previous ring and no open\n" +
 			"critical findings. It does not start a rollout.",
 		Example: "  fleetctl release promote 1.4.2 --reason 'a week on our own sites'",
 	}
-	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false,
+		"proceed despite open critical findings; requires --reason")
 	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 		p, err := s.PromoteRelease(cmd.Context(), args[0], in, s.record)
 		if err != nil {
 			return err
 		}
-		return s.report("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP", args[0], p.Promotions[args[0]].Ring)
+		return s.report("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP",
+			args[0], p.Promotions[args[0]].Ring)
 	})
 	return cmd
 }
 
 func (a *app) releaseHold() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "hold VERSION", Short: "Hold vendor rollouts of a release in all groups", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
+		Use: "hold VERSION", Short: "Hold vendor rollouts of a release in all groups", Args: exactArgs("VERSION"),
+		ValidArgsFunction: firstArg(a.completeReleases),
 		Long: "Hold vendor rollouts of a release in all groups by creating a freeze. Nodes keep their current release.\n" +
 			"No signatures are required.",
 		Example: "  fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'",
@@ -349,7 +384,8 @@ func (a *app) releaseFinding() *cobra.Command {
 func (a *app) findingAdd() *cobra.Command {
 	var in apiv1.ReleaseFindingAdd
 	cmd := &cobra.Command{
-		Use: "add VERSION NAME", Short: "Record a vulnerability in a release", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
+		Use: "add VERSION NAME", Short: "Record a vulnerability in a release", Args: exactArgs("VERSION", "NAME"),
+		ValidArgsFunction: firstArg(a.completeReleases),
 		Long: "Record a vulnerability in a release. An open critical finding blocks rollouts of the release unless\n" +
 			"--ignore-findings is set. Nodes that run the release are overdue after 7 days (critical), 30 (high),\n" +
 			"90 (medium) or 180 (low).",
@@ -376,17 +412,19 @@ func (a *app) findingList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"}, func(f fleet.ReleaseFinding) []any {
-				return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.CloseReason, f.Note}
-			})
+			return printTable(s, items, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"},
+				func(f fleet.ReleaseFinding) []any {
+					return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.CloseReason, f.Note}
+				})
 		}),
 	}
 }
 
 func (a *app) findingClose() *cobra.Command {
 	return &cobra.Command{
-		Use: "close VERSION NAME", Short: "Close a finding", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
-		Example: "  fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'",
+		Use: "close VERSION NAME", Short: "Close a finding", Args: exactArgs("VERSION", "NAME"),
+		ValidArgsFunction: firstArg(a.completeReleases),
+		Example:           "  fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			f, err := s.CloseFinding(cmd.Context(), args[0], strings.ToLower(args[1]), s.record)
 			if err != nil {
@@ -398,8 +436,9 @@ func (a *app) findingClose() *cobra.Command {
 }
 
 func (a *app) releasePatch() *cobra.Command {
-	return commandGroup("patch", "Manage operating system patch plans", "A patch plan lists exact package versions. It is signed and published as part of the release list.\n"+
-		"Deploy it with 'fleetctl rollout start NAME'.", a.releasePatchAdd(), a.releasePatchWithdraw())
+	return commandGroup("patch", "Manage operating system patch plans",
+		"A patch plan lists exact package versions. It is signed and published as part of the release list.\n"+
+			"Deploy it with 'fleetctl rollout start NAME'.", a.releasePatchAdd(), a.releasePatchWithdraw())
 }
 
 func (a *app) releasePatchAdd() *cobra.Command {
@@ -408,17 +447,21 @@ func (a *app) releasePatchAdd() *cobra.Command {
 	var severity fleet.FindingSeverity
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"), ValidArgsFunction: completeFiles,
+		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"),
+		ValidArgsFunction: completeFiles,
 		Long: "Add a patch plan to the release list in FILE for signing. This command works offline.\n\n" +
 			"Nodes install only the listed packages. If a dependency is missing, they reject the plan and report it.",
-		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
+		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' " +
+			"--package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
 	}
 	cmd.Flags().StringVar(&p.Description, "for", "", "purpose of the plan, such as the vulnerabilities that it fixes")
 	cmd.Flags().StringVar(&p.OS, "os", "", "operating system release, as shown by 'fleetctl node show'")
 	cmd.Flags().StringSliceVar(&packages, "package", nil, "package as PACKAGE=VERSION; repeatable")
 	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the node after patching")
-	cmd.Flags().StringVar((*string)(&severity), "severity", "", "severity of the fixed issue; unpatched nodes are overdue after 7 days (critical), 30 (high), 90 (medium) or 180 (low)")
-	completeFlag(cmd, "severity", completeWords(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium, fleet.FindingLow))
+	cmd.Flags().StringVar((*string)(&severity), "severity", "",
+		"severity of the fixed issue; unpatched nodes are overdue after 7 days (critical), 30 (high), 90 (medium) or 180 (low)")
+	completeFlag(cmd, "severity", completeWords(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium,
+		fleet.FindingLow))
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		p.Name = args[1]
@@ -435,7 +478,9 @@ func (a *app) releasePatchAdd() *cobra.Command {
 			}
 			p.Packages = append(p.Packages, fleet.PackageVersion{Name: name, Version: version})
 		}
-		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) { return r.AddPlan(p, a.Now().Add(expires)) })
+		return a.changeRepository(args[0], func(r release.Repository) (release.Repository, error) {
+			return r.AddPlan(p, a.Now().Add(expires))
+		})
 	}
 	return cmd
 }
@@ -443,8 +488,9 @@ func (a *app) releasePatchAdd() *cobra.Command {
 func (a *app) releasePatchWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"), ValidArgsFunction: completeFiles,
-		Example: "  fleetctl release patch withdraw releases.json 2027-07-openssl",
+		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"),
+		ValidArgsFunction: completeFiles,
+		Example:           "  fleetctl release patch withdraw releases.json 2027-07-openssl",
 	}
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {

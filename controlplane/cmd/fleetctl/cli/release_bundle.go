@@ -27,7 +27,8 @@ const (
 
 func (a *app) releaseExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export FILE", Short: "Export all releases for an air-gapped installation", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "export FILE", Short: "Export all releases for an air-gapped installation", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Write the signed release list and all release files to a tar archive for an air-gapped installation.\n" +
 			"The archive contains no secrets, and 'fleetctl release import' detects any modification.",
 		Example: "  fleetctl release export edgefleet-releases.tar",
@@ -36,7 +37,9 @@ func (a *app) releaseExport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := replaceFile(args[0], func(f *os.File) error { return writeBundle(cmd.Context(), s, f, r) }); err != nil {
+			if err := replaceFile(args[0], func(f *os.File) error {
+				return writeBundle(cmd.Context(), s, f, r)
+			}); err != nil {
 				return err
 			}
 			return a.printWritten(args[0], r)
@@ -69,7 +72,8 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r release.Reposit
 			return fmt.Errorf("download release file: %w", err)
 		}
 		if hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
-			return fleet.NewError(fleet.ErrCorrupt, "digest", "file %s was corrupted in transit: rerun the export", c.Digest.Short())
+			return fleet.NewError(fleet.ErrCorrupt, "digest", "file %s was corrupted in transit: rerun the export",
+				c.Digest.Short())
 		}
 	}
 	return out.Close()
@@ -77,12 +81,14 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r release.Reposit
 
 func (a *app) releaseImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FILE", Short: "Verify and publish an exported release bundle", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "import FILE", Short: "Verify and publish an exported release bundle", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Verify and publish a bundle from 'fleetctl release export'. It is verified against the published list\n" +
 			"or, on the first import, against the root metadata that your nodes trust (updates_root_file).\n\n" +
 			"The list must contain this control plane's online key. Send the output of\n" +
 			"'fleetctl release key online' to the signers.",
-		Example: "  fleetctl release import edgefleet-releases.tar --trust root.json\n  fleetctl release import edgefleet-releases.tar",
+		Example: "  fleetctl release import edgefleet-releases.tar --trust root.json\n  fleetctl release import " +
+			"edgefleet-releases.tar",
 	}
 	trust := cmd.Flags().String("trust", "", "file with the trusted root metadata (default: the published root)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -121,7 +127,8 @@ func (a *app) trustedRoot(ctx context.Context, s *session, path string) ([]byte,
 	}
 	r, err := s.GetRepository(ctx)
 	if errors.Is(err, fleet.ErrNotFound) {
-		return nil, fleet.Invalid("trust", "no published releases to verify the bundle against: pass your nodes' root metadata with --trust FILE")
+		return nil, fleet.Invalid("trust",
+			"no published releases to verify the bundle against: pass your nodes' root metadata with --trust FILE")
 	}
 	return r.Root(), err
 }
@@ -143,7 +150,9 @@ func readBundle(f *os.File) (r release.Repository, files []releaseFile, err erro
 				err = json.Unmarshal(b.Bytes(), &r)
 			}
 			if err != nil || h.Name != bundleList {
-				return r, nil, fleet.Invalid("file", "%s does not start with a release list (%s): create it with 'fleetctl release export'", f.Name(), bundleList)
+				return r, nil, fleet.Invalid("file",
+					"%s does not start with a release list (%s): create it with 'fleetctl release export'",
+					f.Name(), bundleList)
 			}
 			continue
 		}
@@ -157,8 +166,11 @@ func readBundle(f *os.File) (r release.Repository, files []releaseFile, err erro
 		}
 		digest, ok := strings.CutPrefix(h.Name, bundleFiles)
 		if !ok || hex.EncodeToString(sum.Sum(nil)) != digest {
-			return r, nil, fleet.NewError(fleet.ErrDenied, "file", "%s in %s does not match its digest: the bundle is corrupt or was modified", h.Name, f.Name())
+			return r, nil, fleet.NewError(fleet.ErrDenied, "file",
+				"%s in %s does not match its digest: the bundle is corrupt or was modified", h.Name, f.Name())
 		}
-		files = append(files, releaseFile{fleet.Content{Digest: fleet.Digest("sha256:" + digest), Size: h.Size}, io.NewSectionReader(f, at, h.Size)})
+		files = append(files, releaseFile{
+			fleet.Content{Digest: fleet.Digest("sha256:" + digest), Size: h.Size}, io.NewSectionReader(f, at, h.Size),
+		})
 	}
 }

@@ -18,10 +18,12 @@ import (
 )
 
 func (a *app) releaseKey() *cobra.Command {
-	return commandGroup("key", "Manage release signing keys", "Signers sign releases offline with personal keys. One file, the release list, contains the authorized\n"+
-		"signers and the releases. Every change needs a threshold of signatures. All subcommands except 'online'\n"+
-		"work offline.",
-		a.releaseKeyNew(), a.releaseKeyOnline(), a.releaseKeyInit(), a.releaseKeyShow(), a.releaseKeySign(), a.releaseKeyRotate(), a.releaseKeyRoot())
+	return commandGroup("key", "Manage release signing keys",
+		"Signers sign releases offline with personal keys. One file, the release list, contains the authorized\n"+
+			"signers and the releases. Every change needs a threshold of signatures. All subcommands except 'online'\n"+
+			"work offline.",
+		a.releaseKeyNew(), a.releaseKeyOnline(), a.releaseKeyInit(), a.releaseKeyShow(), a.releaseKeySign(),
+		a.releaseKeyRotate(), a.releaseKeyRoot())
 }
 
 func (a *app) releaseKeyNew() *cobra.Command {
@@ -79,7 +81,8 @@ func (f *signersFlags) register(cmd *cobra.Command) {
 }
 
 func expiresFlag(cmd *cobra.Command, d *time.Duration) {
-	cmd.Flags().DurationVar(d, "expires", 365*24*time.Hour, "validity of the release list; it must be re-signed before nodes accept releases after that")
+	cmd.Flags().DurationVar(d, "expires", 365*24*time.Hour,
+		"validity of the release list; it must be re-signed before nodes accept releases after that")
 }
 
 // roles returns before with the flags that were set applied.
@@ -110,10 +113,12 @@ func (f *signersFlags) roles(before release.Roles) (release.Roles, error) {
 func (a *app) releaseKeyInit() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Create a release list in a new file and set its signers. It is the nodes' root of trust: install them\n" +
 			"with the output of 'fleetctl release key root'. The file has no secrets and belongs in version control.",
-		Example: "  fleetctl release key init releases.json --signer $KEY1 --signer $KEY2 --signer $KEY3 --threshold 2 --online $ONLINE",
+		Example: "  fleetctl release key init releases.json --signer $KEY1 --signer $KEY2 --signer $KEY3 --threshold " +
+			"2 --online $ONLINE",
 	}
 	f.register(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -143,12 +148,14 @@ func (a *app) releaseKeyInit() *cobra.Command {
 func (a *app) releaseKeyRotate() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Replace the signers. List all signers, not only the new ones. Omitted settings are unchanged, so\n" +
 			"without flags the current signers are extended by a year.\n\n" +
 			"The change needs a threshold of both the old and the new signers. After 'fleetctl release publish',\n" +
 			"nodes no longer trust the removed keys.",
-		Example: "  fleetctl release key rotate releases.json --signer $KEY1 --signer $KEY3 --signer $KEY4\n  fleetctl release key rotate releases.json --online $ONLINE",
+		Example: "  fleetctl release key rotate releases.json --signer $KEY1 --signer $KEY3 --signer $KEY4\n  " +
+			"fleetctl release key rotate releases.json --online $ONLINE",
 	}
 	f.register(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -193,8 +200,9 @@ func (a *app) releaseKeySign() *cobra.Command {
 
 func (a *app) releaseKeyShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show FILE", Short: "Show a release list and its missing signatures", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
-		Example: "  fleetctl release key show releases.json",
+		Use: "show FILE", Short: "Show a release list and its missing signatures", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
+		Example:           "  fleetctl release key show releases.json",
 		RunE: func(_ *cobra.Command, args []string) error {
 			r, err := a.readRepository(args[0])
 			if err != nil {
@@ -237,7 +245,8 @@ func (a *app) releaseKeyShow() *cobra.Command {
 
 func (a *app) releaseKeyRoot() *cobra.Command {
 	return &cobra.Command{
-		Use: "root FILE", Short: "Print the root metadata for node configuration", Args: exactArgs("FILE"), ValidArgsFunction: completeFiles,
+		Use: "root FILE", Short: "Print the root metadata for node configuration", Args: exactArgs("FILE"),
+		ValidArgsFunction: completeFiles,
 		Long: "Print the root metadata of a release list, which names the authorized signers. New nodes need it in\n" +
 			"their updates_root_file. Existing nodes follow key rotations automatically.",
 		Example: "  fleetctl release key root releases.json > root.json",
@@ -352,7 +361,8 @@ func missingSignatures(path string, r release.Repository) (string, error) {
 	}
 	var b strings.Builder
 	for _, w := range ws {
-		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; remaining signers: %s\n", w.Subject, len(w.Signed), w.Threshold, keyList(w.Unsigned))
+		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; remaining signers: %s\n", w.Subject, len(w.Signed),
+			w.Threshold, keyList(w.Unsigned))
 	}
 	_, _ = fmt.Fprintf(&b, "to sign, run: fleetctl release key sign %s --key FILE", path)
 	return b.String(), nil

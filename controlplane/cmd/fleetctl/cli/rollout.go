@@ -14,12 +14,15 @@ import (
 func (a *app) rolloutCommand() *cobra.Command {
 	return commandGroup("rollout", "Deploy binary releases, managed rules and patch plans in waves", "",
 		a.rolloutPlan(), a.rolloutStart(), a.rolloutStatus(),
-		a.rolloutAction("pause", "Pause a rollout", "node updates in progress will finish, and no new ones start", false, false),
+		a.rolloutAction("pause", "Pause a rollout", "node updates in progress will finish, and no new ones start",
+			false, false),
 		a.rolloutAction("resume", "Resume a paused rollout", "", false, true),
 		a.rolloutThrottle(), a.rolloutPromote(),
-		a.rolloutAction("abort", "Cancel a rollout without rolling back", "no more nodes are updated; to roll back, run: fleetctl rollout rollback", true, false),
+		a.rolloutAction("abort", "Cancel a rollout without rolling back",
+			"no more nodes are updated; to roll back, run: fleetctl rollout rollback", true, false),
 		a.rolloutAction("retry", "Retry failed node updates or rollbacks", "", false, true),
-		a.rolloutAction("rollback", "Roll updated nodes back to the last stable release", "updated nodes are rolling back", true, true),
+		a.rolloutAction("rollback", "Roll updated nodes back to the last stable release",
+			"updated nodes are rolling back", true, true),
 		a.rolloutHistory(), a.rolloutNodes(), a.rolloutEvents(), a.rolloutWait(), a.rolloutPolicy())
 }
 
@@ -30,8 +33,10 @@ const exitChangesPlanned = 10
 func (a *app) rolloutRequestFlags(cmd *cobra.Command, q *apiv1.RolloutRequest) {
 	f := cmd.Flags()
 	f.StringVar((*string)(&q.Group), "group", string(fleet.DefaultGroup), "node group")
-	f.BoolVar(&q.Emergency, "emergency", false, "deploy an urgent fix with fewer, shorter waves, ignoring the customer's update windows")
-	f.BoolVar(&q.Ruleset, "ruleset", false, "RELEASE is a managed rules release, or 'built-in' for the rules embedded in the node binary")
+	f.BoolVar(&q.Emergency, "emergency", false,
+		"deploy an urgent fix with fewer, shorter waves, ignoring the customer's update windows")
+	f.BoolVar(&q.Ruleset, "ruleset", false,
+		"RELEASE is a managed rules release, or 'built-in' for the rules embedded in the node binary")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.ValidArgsFunction = firstArg(func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if q.Ruleset {
@@ -45,7 +50,8 @@ func (a *app) rolloutPlan() *cobra.Command {
 	var q apiv1.RolloutRequest
 	cmd := &cobra.Command{
 		Use: "plan RELEASE", Short: "Preview a rollout without starting it", Args: exactArgs("RELEASE"),
-		Long:    "Show which nodes a rollout would update, and when. RELEASE is a binary release version or the name of\na patch plan.",
+		Long: "Show which nodes a rollout would update, and when. RELEASE is a binary release version or the name " +
+			"of\na patch plan.",
 		Example: "  fleetctl rollout plan 1.4.2 --group eu\n  fleetctl rollout plan 2027-07-openssl",
 	}
 	a.rolloutRequestFlags(cmd, &q)
@@ -72,7 +78,8 @@ type followOptions struct{ wait, detach *bool }
 
 func followFlags(cmd *cobra.Command) followOptions {
 	f := followOptions{
-		wait:   cmd.Flags().Bool("wait", false, "wait for the rollout to finish (default on a terminal); exit 7 if it is rolled back"),
+		wait: cmd.Flags().Bool("wait", false,
+			"wait for the rollout to finish (default on a terminal); exit 7 if it is rolled back"),
 		detach: cmd.Flags().Bool("detach", false, "return without waiting for the rollout to finish"),
 	}
 	cmd.MarkFlagsMutuallyExclusive("wait", "detach")
@@ -90,16 +97,19 @@ func (a *app) rolloutStart() *cobra.Command {
 			"RELEASE can also name an operating system patch plan. Each node is removed from DNS, drained, patched\n" +
 			"and returned to service. Patches cannot be rolled back, so the first failure stops the rollout.\n\n" +
 			"On a terminal the command shows progress. Ctrl-C detaches without stopping the rollout.",
-		Example: "  fleetctl rollout start 1.4.2 --group eu --plan plan-0123456789abcdef --reason 'ticket 7'\n  fleetctl rollout start --ruleset 1.4.0 --group eu",
+		Example: "  fleetctl rollout start 1.4.2 --group eu --plan plan-0123456789abcdef --reason 'ticket 7'\n  " +
+			"fleetctl rollout start --ruleset 1.4.0 --group eu",
 	}
 	a.rolloutRequestFlags(cmd, &in.RolloutRequest)
 	cmd.Flags().StringVar(&in.Plan, "plan", "", "plan ID from 'rollout plan'; exit 6 if the fleet has changed since")
-	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false,
+		"proceed despite open critical findings; requires --reason")
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the group's current rollout instead of waiting for it")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if in.Emergency {
-			if err := a.confirm(cmd, *yes, "an emergency rollout to group "+string(in.Group)+" of release", args[0]); err != nil {
+			if err := a.confirm(cmd, *yes, "an emergency rollout to group "+string(in.Group)+" of release",
+				args[0]); err != nil {
 				return err
 			}
 		}
@@ -128,7 +138,8 @@ func (a *app) showStarted(ctx context.Context, s *session, r fleet.NodeRollout, 
 // rolloutAction returns a command that applies an operator action to a rollout.
 func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollow bool) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: action + " [ID]", Short: short, Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts), Long: short + ". ID defaults to the current or most recent rollout,\nexcluding kill switch rollouts.",
+		Use: action + " [ID]", Short: short, Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Long:    short + ". ID defaults to the current or most recent rollout,\nexcluding kill switch rollouts.",
 		Example: "  fleetctl rollout " + action + " --reason 'ticket 7'",
 	}
 	yes, f := new(bool), followOptions{wait: new(bool), detach: new(bool)}
@@ -148,12 +159,15 @@ func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollo
 				return err
 			}
 		}
-		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: action}, detail, canFollow && f.enabled(a))
+		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: action}, detail,
+			canFollow && f.enabled(a))
 	}
 	return cmd
 }
 
-func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in apiv1.RolloutAction, detail string, wait bool) error {
+func (a *app) sendRolloutAction(
+	ctx context.Context, s *session, id string, in apiv1.RolloutAction, detail string, wait bool,
+) error {
 	r, err := s.ControlRollout(ctx, id, in, s.record)
 	if err != nil {
 		return err
@@ -177,8 +191,9 @@ func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in a
 
 func (a *app) rolloutThrottle() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "throttle [ID]", Short: "Reduce a rollout's concurrency or extend its bake time", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Example: "  fleetctl rollout throttle --max-unavailable 1 --bake 1h --reason 'the sale begins'",
+		Use: "throttle [ID]", Short: "Reduce a rollout's concurrency or extend its bake time", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeRollouts),
+		Example:           "  fleetctl rollout throttle --max-unavailable 1 --bake 1h --reason 'the sale begins'",
 	}
 	maxUnavailable := cmd.Flags().Int("max-unavailable", 0, "maximum unavailable nodes per region; cannot be increased")
 	bake := cmd.Flags().Duration("bake", 0, "minimum bake time of the current and later waves")
@@ -191,14 +206,16 @@ func (a *app) rolloutThrottle() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: "throttle", Pace: pace}, "throttled", false)
+		return a.sendRolloutAction(cmd.Context(), s, id, apiv1.RolloutAction{Action: "throttle", Pace: pace},
+			"throttled", false)
 	}
 	return cmd
 }
 
 func (a *app) rolloutPromote() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "promote [ID]", Short: "Advance to the next wave without a gate verdict", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Use: "promote [ID]", Short: "Advance to the next wave without a gate verdict", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeRollouts),
 		Long: "Advance to the next wave although the current wave has no gate verdict, for example because it has no\n" +
 			"traffic. A failed gate still rolls the release back.",
 		Example: "  fleetctl rollout promote --reason 'no traffic at night'\n  fleetctl rollout promote --full --yes",
@@ -234,11 +251,14 @@ func (a *app) rolloutPromote() *cobra.Command {
 
 func (a *app) rolloutStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status [ID]", Short: "Show the status of a rollout", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Long:    "Show the status of a rollout. ID defaults to the current or most recent rollout.\nExits 7 if the release was rolled back.",
+		Use: "status [ID]", Short: "Show the status of a rollout", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeRollouts),
+		Long: "Show the status of a rollout. ID defaults to the current or most recent rollout.\nExits 7 if the " +
+			"release was rolled back.",
 		Example: "  fleetctl rollout status -w",
 	}
-	watch := cmd.Flags().BoolP("watch", "w", false, "watch until the rollout finishes; with -o json, print one object per line")
+	watch := cmd.Flags().BoolP("watch", "w", false,
+		"watch until the rollout finishes; with -o json, print one object per line")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
@@ -247,7 +267,9 @@ func (a *app) rolloutStatus() *cobra.Command {
 		if *watch {
 			return a.followRollout(cmd.Context(), s, id)
 		}
-		return a.showRollout(cmd.Context(), s, id, func(r apiv1.Rollout) error { return write(a.Out, []byte(a.renderRollout(r))) })
+		return a.showRollout(cmd.Context(), s, id, func(r apiv1.Rollout) error {
+			return write(a.Out, []byte(a.renderRollout(r)))
+		})
 	}
 	return cmd
 }
@@ -270,7 +292,8 @@ func (a *app) showRollout(ctx context.Context, s *session, id string, show func(
 // isRolloutFailure reports whether a rollout in state s has failed or is being rolled back.
 func isRolloutFailure(s fleet.NodeRolloutState) bool {
 	switch s { //nolint:exhaustive // only the failure states matter
-	case fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
+	case fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck,
+		fleet.NodeRolloutFailed:
 		return true
 	}
 	return false
@@ -278,24 +301,28 @@ func isRolloutFailure(s fleet.NodeRolloutState) bool {
 
 func (a *app) rolloutWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait [ID]", Short: "Wait for a rollout to reach a state", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Long:    "Wait until a rollout reaches a state or finishes in another. Exits 7 if the release was rolled back\nand 5 on timeout.",
+		Use: "wait [ID]", Short: "Wait for a rollout to reach a state", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeRollouts),
+		Long: "Wait until a rollout reaches a state or finishes in another. Exits 7 if the release was rolled " +
+			"back\nand 5 on timeout.",
 		Example: "  fleetctl rollout wait --for succeeded --timeout 2h",
 	}
 	state := cmd.Flags().String("for", string(fleet.NodeRolloutSucceeded), "state to wait for")
 	timeout := cmd.Flags().Duration("timeout", time.Hour, "maximum time to wait")
-	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCanceled))
+	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused,
+		fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCanceled))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
 		var r apiv1.Rollout
-		err = a.wait(cmd.Context(), *timeout, "rollout "+id+" is not "+*state, func(ctx context.Context) (bool, string, error) {
-			var err error
-			r, err = s.GetRollout(ctx, id, s.record)
-			return err == nil && (string(r.State) == *state || r.State.IsTerminal()), a.headline(r), err
-		})
+		err = a.wait(cmd.Context(), *timeout, "rollout "+id+" is not "+*state,
+			func(ctx context.Context) (bool, string, error) {
+				var err error
+				r, err = s.GetRollout(ctx, id, s.record)
+				return err == nil && (string(r.State) == *state || r.State.IsTerminal()), a.headline(r), err
+			})
 		if err != nil {
 			return err
 		}
@@ -315,13 +342,15 @@ func (a *app) rolloutWait() *cobra.Command {
 
 // completeRulesets completes managed rules release versions.
 func (a *app) completeRulesets(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ManagedRelease, error) {
-		return s.ListManagedReleases(ctx, limit)
-	}, func(v apiv1.ManagedRelease) string { return v.Version })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.ManagedRelease, error) {
+			return s.ListManagedReleases(ctx, limit)
+		}, func(v apiv1.ManagedRelease) string { return v.Version })
 }
 
 func (a *app) completeRollouts(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.NodeRollout, error) {
-		return s.ListRollouts(ctx, limit)
-	}, func(v fleet.NodeRollout) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.NodeRollout, error) {
+			return s.ListRollouts(ctx, limit)
+		}, func(v fleet.NodeRollout) string { return string(v.ID) })
 }

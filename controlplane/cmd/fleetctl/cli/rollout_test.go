@@ -47,7 +47,8 @@ func rolloutRoutes(succeeds bool) string {
 < 200
 ^ Edgefleet-Index: %d
 ^ Edgefleet-Incarnation: 1
-{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"policy":{"waves":[{"nodes":1,"bake_seconds":60}]},"state":%q,"wave":0,"node_updates":[{"node":"n1","wave":0,"state":%q}],"regions":{"n1":"eu"}}`, index, index+5, state, nodeState)
+{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"policy":{"waves":[{"nodes":1,"bake_seconds":60}]},"state":%q,"wave":0,"node_updates":[{"node":"n1","wave":0,"state":%q}],"regions":{"n1":"eu"}}`,
+			index, index+5, state, nodeState)
 	}
 	routes := `
 > POST /v1/rollouts
@@ -68,8 +69,12 @@ func runOnTerminal(ctx context.Context, t *testing.T, f *fakeAPI, tty *os.File, 
 	if err := os.WriteFile(ca, f.ca(), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	env := map[string]string{"HOME": t.TempDir(), "FLEETCTL_TOKEN": goodToken, "FLEETCTL_ADDR": f.Listener.Addr().String(), "FLEETCTL_CACERT": ca}
-	return cli.Run(ctx, cli.Options{Args: args, In: tty, Out: tty, Err: tty, Getenv: func(k string) string { return env[k] }, Now: noon})
+	env := map[string]string{
+		"HOME": t.TempDir(), "FLEETCTL_TOKEN": goodToken, "FLEETCTL_ADDR": f.Listener.Addr().String(), "FLEETCTL_CACERT": ca,
+	}
+	return cli.Run(ctx, cli.Options{
+		Args: args, In: tty, Out: tty, Err: tty, Getenv: func(k string) string { return env[k] }, Now: noon,
+	})
 }
 
 // await reads from screen until it has seen want, and returns the text read.
@@ -140,13 +145,15 @@ func TestRolloutStatus_LargeFleetFitsScreen(t *testing.T) {
 	api := startAPI(t, `
 > GET /v1/rollouts/ro-1
 < 200
-{"id":"ro-1","state":"active","node_updates":[`+updates+`{"node":"n2","state":"reverted","reason":"it crashes"}],"regions":{"n1":"eu","n2":"us"}}
+{"id":"ro-1","state":"active","node_updates":[`+updates+
+		`{"node":"n2","state":"reverted","reason":"it crashes"}],"regions":{"n1":"eu","n2":"us"}}
 `)
 	screen, tty := terminal(t)
 	code := make(chan int, 1)
 	go func() { code <- runOnTerminal(t.Context(), t, api, tty, "rollout", "status", "ro-1") }()
 	tree := await(t, screen, "✘ n2 reverted: it crashes")
-	if <-code != fleet.ExitOK || strings.Count(tree, "\n") > 24 || !strings.Contains(tree, "eu: 500 committed, 489 probation") {
+	if <-code != fleet.ExitOK || strings.Count(tree, "\n") > 24 ||
+		!strings.Contains(tree, "eu: 500 committed, 489 probation") {
 		t.Error(tree)
 	}
 }

@@ -19,14 +19,16 @@ import (
 
 func (a *app) showPlan(p apiv1.RolloutPlan) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.NodeUpdates), p.Group, roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
+	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.NodeUpdates), p.Group,
+		roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
 	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "BAKE")
 	for _, n := range p.NodeUpdates {
 		from := cmp.Or(n.From, "as installed")
 		if p.Release.Kind == fleet.ReleaseOSPatch {
 			from = "-"
 		}
-		t.row(waveName(n.Wave), n.Node, n.Region, from, p.Release.Version, roundDuration(time.Duration(p.Waves[n.Wave].Bake)*time.Second))
+		t.row(waveName(n.Wave), n.Node, n.Region, from, p.Release.Version,
+			roundDuration(time.Duration(p.Waves[n.Wave].Bake)*time.Second))
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -154,14 +156,16 @@ func writeRegions(b *strings.Builder, r apiv1.Rollout) {
 			counted[region][nodeUpdateText(t)]++
 			continue
 		}
-		named[region] = append(named[region], strings.TrimSuffix(fmt.Sprintf("%s %s %s: %s", nodeUpdateIcon(t), t.Node, nodeUpdateText(t), t.Reason), ": "))
+		named[region] = append(named[region],
+			strings.TrimSuffix(fmt.Sprintf("%s %s %s: %s", nodeUpdateIcon(t), t.Node, nodeUpdateText(t), t.Reason), ": "))
 	}
 	for _, region := range slices.Sorted(maps.Keys(counted)) {
 		var counts []string
 		for _, word := range slices.Sorted(maps.Keys(counted[region])) {
 			counts = append(counts, fmt.Sprintf("%d %s", counted[region][word], word))
 		}
-		fmt.Fprintln(b, sanitize(strings.TrimSuffix(cmp.Or(string(region), "no region")+": "+strings.Join(counts, ", "), ": ")))
+		fmt.Fprintln(b,
+			sanitize(strings.TrimSuffix(cmp.Or(string(region), "no region")+": "+strings.Join(counts, ", "), ": ")))
 		for _, line := range named[region] {
 			fmt.Fprintf(b, "  %s\n", sanitize(line))
 		}
@@ -181,7 +185,8 @@ func (a *app) writeWaveBars(b *strings.Builder, r apiv1.Rollout) {
 			}
 		}
 		full := width * done / max(all, 1)
-		fmt.Fprintf(b, "  %-8s %s%s %d/%d\n", waveName(i), strings.Repeat("█", full), strings.Repeat("░", width-full), done, all)
+		fmt.Fprintf(b, "  %-8s %s%s %d/%d\n", waveName(i), strings.Repeat("█", full), strings.Repeat("░", width-full),
+			done, all)
 	}
 }
 
@@ -291,7 +296,8 @@ func (a *app) resolveRollout(ctx context.Context, args []string) (*session, stri
 	}
 	switch {
 	case len(all) == 0:
-		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "no release rollouts found: start with 'fleetctl rollout plan'")
+		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout",
+			"no release rollouts found: start with 'fleetctl rollout plan'")
 	case len(open) > 1:
 		return s, "", fleet.Invalid("rollout", "%d rollouts are in progress: specify one of %s", len(open), joinComma(open))
 	case len(open) == 1:
@@ -315,8 +321,13 @@ func (a *app) rolloutHistory() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "STARTED BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
-				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.CreatedBy, r.Reason, r.Cause}
+			return printTable(s, items, []string{
+				"ID", "GROUP", "RELEASE", "STATE", "STARTED", "STARTED BY", "REASON", "CAUSE",
+			}, func(r fleet.NodeRollout) []any {
+				return []any{
+					r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt),
+					r.CreatedBy, r.Reason, r.Cause,
+				}
 			})
 		}),
 	}
@@ -324,7 +335,8 @@ func (a *app) rolloutHistory() *cobra.Command {
 
 func (a *app) rolloutNodes() *cobra.Command {
 	return &cobra.Command{
-		Use: "nodes [ID]", Short: "List the nodes of a rollout", Example: "  fleetctl rollout nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Use: "nodes [ID]", Short: "List the nodes of a rollout", Example: "  fleetctl rollout nodes",
+		Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, id, err := a.resolveRollout(cmd.Context(), args)
 			if err != nil {
@@ -348,7 +360,8 @@ func (a *app) rolloutNodes() *cobra.Command {
 
 func (a *app) rolloutEvents() *cobra.Command {
 	return &cobra.Command{
-		Use: "events [ID]", Short: "List the events of a rollout", Example: "  fleetctl rollout events", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Use: "events [ID]", Short: "List the events of a rollout", Example: "  fleetctl rollout events",
+		Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, id, err := a.resolveRollout(cmd.Context(), args)
 			if err != nil {
@@ -372,8 +385,10 @@ func (a *app) rolloutEvents() *cobra.Command {
 
 func (a *app) rolloutPolicy() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "policy GROUP", Short: "Show or replace a group's rollout policy", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
-		Long:    "Print a group's rollout policy (waves, bake times and windows) as JSON. To change it, edit the output\nand pass it with --file.",
+		Use: "policy GROUP", Short: "Show or replace a group's rollout policy", Args: exactArgs("GROUP"),
+		ValidArgsFunction: firstArg(a.completeGroups),
+		Long: "Print a group's rollout policy (waves, bake times and windows) as JSON. To change it, edit the " +
+			"output\nand pass it with --file.",
 		Example: "  fleetctl rollout policy eu > policy.json\n  fleetctl rollout policy eu --file policy.json",
 	}
 	file := cmd.Flags().String("file", "", "JSON file with the new policy")
@@ -407,7 +422,8 @@ func (a *app) rolloutPolicy() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return s.report("rollout policy of group %s updated (%d waves); rollouts in progress are unaffected", u.Group, len(u.Policy.Waves))
+		return s.report("rollout policy of group %s updated (%d waves); rollouts in progress are unaffected", u.Group,
+			len(u.Policy.Waves))
 	})
 	return cmd
 }

@@ -17,7 +17,8 @@ import (
 )
 
 func (a *app) ruleCommand() *cobra.Command {
-	return commandGroup("rule", "Manage a tenant's rules", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(), a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
+	return commandGroup("rule", "Manage a tenant's rules", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(),
+		a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
 }
 
 const ruleAddLong = "Add a rule of one of these kinds:\n\n" +
@@ -50,7 +51,9 @@ const ruleAddLong = "Add a rule of one of these kinds:\n\n" +
 func (a *app) ruleAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add", Short: "Add a rule", Long: ruleAddLong, Args: exactArgs(),
-		Example: "  fleetctl rule add -f rule.yaml\n  fleetctl rule add --pattern '(?i)union\\s+select' --type sqli --condition equal:host=shop.example.com\n  fleetctl rule add --kind disable_attack_type --attack-types xss --point '[[\"post\"]]' --condition equal:uri=/blog/edit --expires 30d",
+		Example: "  fleetctl rule add -f rule.yaml\n  fleetctl rule add --pattern '(?i)union\\s+select' --type sqli " +
+			"--condition equal:host=shop.example.com\n  fleetctl rule add --kind disable_attack_type --attack-types " +
+			"xss --point '[[\"post\"]]' --condition equal:uri=/blog/edit --expires 30d",
 	}
 	r := newRuleFlags(cmd)
 	id := cmd.Flags().String("id", "", "rule ID (default: generated)")
@@ -68,7 +71,10 @@ func (a *app) ruleAdd() *cobra.Command {
 }
 
 func (a *app) ruleList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs(), Annotations: allowStale()}
+	cmd := &cobra.Command{
+		Use: "list", Short: "List the tenant's rules",
+		Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs(), Annotations: allowStale(),
+	}
 	kind := cmd.Flags().String("kind", "", "filter by rule kind")
 	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.listRules(cmd, fleet.RuleKind(*kind)) }
@@ -98,7 +104,8 @@ func conditionsText(cs []fleet.RuleCondition) string {
 
 func (a *app) ruleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef", Args: exactArgs("RULE"), Annotations: allowStale(), ValidArgsFunction: firstArg(a.completeRules),
+		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef",
+		Args: exactArgs("RULE"), Annotations: allowStale(), ValidArgsFunction: firstArg(a.completeRules),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			r, err := s.GetRule(cmd.Context(), s.tenant, fleet.RuleID(args[0]), s.record)
 			if err != nil {
@@ -127,7 +134,8 @@ func (a *app) ruleShow() *cobra.Command {
 // deleteRule returns the delete subcommand for the command group name.
 func (a *app) deleteRule(name, noun string) *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
+		Use: "delete RULE", Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef",
+		Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			return s.deleteRule(cmd.Context(), "rule", fleet.RuleID(args[0]))
 		}),
@@ -151,7 +159,8 @@ func (a *app) ruleTest() *cobra.Command {
 		Long: "Test a request against the tenant's stored rules, or against a rule from a file or flags. The request\n" +
 			"is not sent to the host. For a false-positive fix, show the share of last week's events that it would\n" +
 			"suppress. Use 'fleetctl rule explain' for a full analysis.",
-		Example: "  fleetctl rule test --url 'https://shop.example.com/?q=1+union+select'\n  fleetctl rule test -f rule.yaml --url https://shop.example.com/ --data @body.json --header 'Content-Type: application/json'",
+		Example: "  fleetctl rule test --url 'https://shop.example.com/?q=1+union+select'\n  fleetctl rule test -f " +
+			"rule.yaml --url https://shop.example.com/ --data @body.json --header 'Content-Type: application/json'",
 	}
 	r := newRuleFlags(cmd)
 	var in apiv1.RuleTest
@@ -236,13 +245,15 @@ func newRuleFlags(cmd *cobra.Command) *ruleFlags {
 	f := cmd.Flags()
 	f.StringVarP(&r.file, "file", "f", "", "YAML or JSON file with the rule; - for standard input")
 	f.StringVar(&r.kind, "kind", string(fleet.RuleRegex), "rule kind")
-	f.StringSliceVar(&r.attackTypes, "attack-types", nil, "comma-separated attack types to block (vpatch) or ignore (disable_attack_type)")
+	f.StringSliceVar(&r.attackTypes, "attack-types", nil,
+		"comma-separated attack types to block (vpatch) or ignore (disable_attack_type)")
 	f.StringSliceVar(&r.ruleIDs, "rules", nil, "comma-separated IDs of managed rules or detectors to disable")
 	f.StringVar(&r.mode, "mode", "", "mode to set, for rules of kind mode")
 	f.StringVar(&r.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
 	f.StringVar(&r.pattern, "pattern", "", "RE2 regular expression to match")
 	f.StringVar(&r.attackType, "type", string(fleet.AttackCustom), "attack type to report for matches")
-	f.StringArrayVar(&r.conditions, "condition", nil, "condition as type:point=value, such as equal:host=shop.example.com or absent:query[x]; repeatable")
+	f.StringArrayVar(&r.conditions, "condition", nil,
+		"condition as type:point=value, such as equal:host=shop.example.com or absent:query[x]; repeatable")
 	f.StringVar(&r.point, "point", "", `point to inspect, as JSON such as [["post"],["json_doc"],["hash","user"]]`)
 	f.BoolVar(&r.experimental, "experimental", false, "report matches without blocking")
 	f.StringVar(&r.comment, "comment", "", "comment shown with the rule's events")
@@ -256,7 +267,10 @@ func newRuleFlags(cmd *cobra.Command) *ruleFlags {
 // spec returns the rule defined by the flags, validated as nodes validate it. It returns nil if no rule flag is set.
 func (r *ruleFlags) spec(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
 	used := ""
-	for _, name := range []string{"pattern", "type", "condition", "point", "experimental", "comment", "kind", "attack-types", "rules", "mode", "expires"} {
+	for _, name := range []string{
+		"pattern", "type", "condition", "point", "experimental", "comment", "kind", "attack-types", "rules",
+		"mode", "expires",
+	} {
 		if cmd.Flags().Changed(name) {
 			used = name
 		}
@@ -297,7 +311,8 @@ func (r *ruleFlags) fromFile(a *app) (*fleet.RuleSpec, error) {
 
 func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
 	spec := &fleet.RuleSpec{
-		Kind: fleet.RuleKind(r.kind), Pattern: r.pattern, Experimental: r.experimental, Comment: r.comment, Rules: r.ruleIDs, Mode: fleet.Mode(r.mode),
+		Kind: fleet.RuleKind(r.kind), Pattern: r.pattern, Experimental: r.experimental, Comment: r.comment,
+		Rules: r.ruleIDs, Mode: fleet.Mode(r.mode),
 	}
 	if spec.Kind == fleet.RuleRegex || cmd.Flags().Changed("type") {
 		spec.AttackType = fleet.AttackType(r.attackType)
@@ -314,7 +329,8 @@ func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, erro
 	for _, text := range r.conditions {
 		kind, rest, ok := strings.Cut(text, ":")
 		if !ok {
-			return nil, usagef(cmd, "invalid condition %q: use --condition type:point=value, such as equal:host=shop.example.com", text)
+			return nil, usagef(cmd,
+				"invalid condition %q: use --condition type:point=value, such as equal:host=shop.example.com", text)
 		}
 		c := fleet.RuleCondition{Type: fleet.ConditionType(kind)}
 		c.Point, c.Value = cutPoint(rest)
@@ -322,7 +338,8 @@ func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, erro
 	}
 	if r.point != "" {
 		if err := fleet.DecodeStrict([]byte(r.point), &spec.Point); err != nil {
-			return nil, usagef(cmd, `--point %q is not a JSON list of lists such as [["post"],["json_doc"],["hash","user"]]: %v`, r.point, err)
+			return nil, usagef(cmd,
+				`--point %q is not a JSON list of lists such as [["post"],["json_doc"],["hash","user"]]: %v`, r.point, err)
 		}
 	}
 	return spec, nil
@@ -396,7 +413,8 @@ func (a *app) parseExpiry(cmd *cobra.Command, text string) (time.Time, error) {
 	ago, err := a.parseTime(cmd, text)
 	now := a.Now()
 	if err != nil || !ago.Before(now) {
-		return time.Time{}, usagef(cmd, "invalid --expires %q: use a duration such as 12h or 30d, or a timestamp such as 2026-12-24T00:00:00Z", text)
+		return time.Time{}, usagef(cmd,
+			"invalid --expires %q: use a duration such as 12h or 30d, or a timestamp such as 2026-12-24T00:00:00Z", text)
 	}
 	return now.Add(now.Sub(ago)).UTC().Truncate(time.Second), nil
 }
@@ -422,7 +440,8 @@ func (a *app) showRuleImpact(t apiv1.RuleImpactResult) error {
 	if t.Partial {
 		share += " (the newest)"
 	}
-	if err := a.printLine("suppresses findings in %s hits of the last %d days: %.1f %%", share, t.Days, 100*t.Share); err != nil {
+	if err := a.printLine("suppresses findings in %s hits of the last %d days: %.1f %%", share, t.Days,
+		100*t.Share); err != nil {
 		return err
 	}
 	for _, id := range t.Examples {
@@ -436,7 +455,9 @@ func (a *app) showRuleImpact(t apiv1.RuleImpactResult) error {
 // failFlag registers --fail and returns its parser. The parser returns a function that updates a policy, or nil if the
 // flag is not set.
 func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
-	given := cmd.Flags().StringToString("fail", nil, "forward (CAUSE=open) or reject (CAUSE=close) requests that cannot be inspected; causes are timeout (default close), engine_error, over_limit and config_not_loaded (default open)")
+	given := cmd.Flags().StringToString("fail", nil,
+		"forward (CAUSE=open) or reject (CAUSE=close) requests that cannot be inspected; causes are timeout (default "+
+			"close), engine_error, over_limit and config_not_loaded (default open)")
 	return func(cmd *cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
 		change := func(p fleet.FailPolicy) (fleet.FailPolicy, error) {
 			for _, cause := range fleet.FailCauses {
@@ -452,8 +473,11 @@ func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (
 			return p, nil
 		}
 		for cause, action := range *given {
-			if _, err := (fleet.FailPolicy{}).With(fleet.FailCause(cause), fleet.FailAction(action)); err != nil || action == "" {
-				return nil, usagef(cmd, "invalid --fail %s=%s: use engine_error, over_limit, timeout or config_not_loaded with =open or =close", cause, action)
+			if _, err := (fleet.FailPolicy{}).With(fleet.FailCause(cause), fleet.FailAction(action)); err != nil ||
+				action == "" {
+				return nil, usagef(cmd,
+					"invalid --fail %s=%s: use engine_error, over_limit, timeout or config_not_loaded with =open or =close",
+					cause, action)
 			}
 		}
 		if len(*given) == 0 {
@@ -475,7 +499,8 @@ func failText(p fleet.FailPolicy) string {
 }
 
 func (a *app) completeRules(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RuleView, error) {
-		return s.ListRules(ctx, s.tenant, client.RuleFilter{}, limit)
-	}, func(v apiv1.RuleView) string { return string(v.ID) })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RuleView, error) {
+			return s.ListRules(ctx, s.tenant, client.RuleFilter{}, limit)
+		}, func(v apiv1.RuleView) string { return string(v.ID) })
 }

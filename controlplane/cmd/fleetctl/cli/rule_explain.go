@@ -16,7 +16,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-const ruleExplainLong = "Explain how a request to one of the tenant's hosts is inspected: the effective mode and its source, the\n" +
+const ruleExplainLong = "Explain how a request to one of the tenant's hosts is inspected: the effective mode and " +
+	"its source, the\n" +
 	"matching conditions and rules, the parsed and masked points, and the outcome.\n\n" +
 	"Provide a raw HTTP request in a file, or a curl command line as copied from a browser. The request is\n" +
 	"evaluated by the same code that nodes run and is not sent to the host. Managed rules are evaluated only\n" +
@@ -49,7 +50,8 @@ func (r *requestFlags) read(a *app, cmd *cobra.Command) (sample.Request, error) 
 func (a *app) ruleExplain() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain", Short: "Explain how a request is inspected", Long: ruleExplainLong, Args: exactArgs(),
-		Example: "  fleetctl rule explain --curl 'https://shop.example.com/?id=1'\n  fleetctl rule explain --request request.txt\n  fleetctl rule explain --curl \"curl 'https://shop.example.com/?id=1' -H 'X-Debug: 1'\"",
+		Example: "  fleetctl rule explain --curl 'https://shop.example.com/?id=1'\n  fleetctl rule explain --request " +
+			"request.txt\n  fleetctl rule explain --curl \"curl 'https://shop.example.com/?id=1' -H 'X-Debug: 1'\"",
 	}
 	f := cmd.Flags()
 	r := newRequestFlags(cmd)
@@ -112,7 +114,8 @@ func (a *app) showExplanation(e apiv1.RuleExplanation, all bool) error {
 	t.row("client IP list", e.Source)
 	t.row("fail policy", failText(e.Policy))
 	if m := e.Managed; m != nil {
-		t.row("managed rules", fmt.Sprintf("score %d, threshold %d (%s, paranoia level %d)", m.Score, m.Threshold, m.Release, m.Level))
+		t.row("managed rules", fmt.Sprintf("score %d, threshold %d (%s, paranoia level %d)", m.Score, m.Threshold,
+			m.Release, m.Level))
 	}
 	for _, c := range e.Failed {
 		t.row("incomplete inspection", c)
@@ -238,10 +241,11 @@ func (a *app) ruleSuggest() *cobra.Command {
 	}
 	accept := cmd.Flags().String("accept", "", "add the suggested rule with this ID")
 	completeFlag(cmd, "accept", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, _ client.Option) ([]advice.Suggestion, error) {
-			all, err := s.SuggestRules(ctx, s.tenant)
-			return all.Items, err
-		}, func(v advice.Suggestion) string { return string(v.ID) })
+		return completeList(cmd, a.tenantSession,
+			func(ctx context.Context, s *session, _ client.Option) ([]advice.Suggestion, error) {
+				all, err := s.SuggestRules(ctx, s.tenant)
+				return all.Items, err
+			}, func(v advice.Suggestion) string { return string(v.ID) })
 	})
 	cmd.RunE = a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 		if *accept == "" {
@@ -257,13 +261,18 @@ func (a *app) ruleSuggest() *cobra.Command {
 		}
 		i := slices.IndexFunc(all.Items, func(p advice.Suggestion) bool { return string(p.ID) == *accept })
 		if i < 0 {
-			return fleet.NewError(fleet.ErrNotFound, "accept", "%s is no longer suggested: it was already accepted or its evidence changed; see 'fleetctl rule suggest'", *accept)
+			return fleet.NewError(fleet.ErrNotFound, "accept",
+				"%s is no longer suggested: it was already accepted or its evidence changed; see 'fleetctl rule suggest'",
+				*accept)
 		}
-		r, err := s.CreateRule(cmd.Context(), s.tenant, apiv1.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, s.record)
+		r, err := s.CreateRule(cmd.Context(), s.tenant, apiv1.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec},
+			s.record)
 		if err != nil {
 			return err
 		}
-		return s.report("rule %s added; follow the deployment with 'fleetctl ruleset status --wait', or undo with 'fleetctl rule delete %s'", r.ID, r.ID)
+		return s.report(
+			"rule %s added; follow the deployment with 'fleetctl ruleset status --wait', or undo with 'fleetctl rule delete %s'",
+			r.ID, r.ID)
 	})
 	return cmd
 }
@@ -289,9 +298,11 @@ func (a *app) showSuggestions(all apiv1.RuleSuggestions) error {
 		if err := t.flush(); err != nil {
 			return err
 		}
-		if err := a.printLine("  affects %d of %d events, %d of them attacks, and %d benign requests\n", p.BlastRadius.Events, p.BlastRadius.Total, p.BlastRadius.Attacks, p.BlastRadius.Requests); err != nil {
+		if err := a.printLine("  affects %d of %d events, %d of them attacks, and %d benign requests\n",
+			p.BlastRadius.Events, p.BlastRadius.Total, p.BlastRadius.Attacks, p.BlastRadius.Requests); err != nil {
 			return err
 		}
 	}
-	return a.printLine("based on %d events%s of the last %d days; add a rule with 'fleetctl rule suggest --accept ID'", all.Events, qualifier, all.Days)
+	return a.printLine("based on %d events%s of the last %d days; add a rule with 'fleetctl rule suggest --accept ID'",
+		all.Events, qualifier, all.Days)
 }

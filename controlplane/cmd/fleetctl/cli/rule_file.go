@@ -36,8 +36,10 @@ func (f rulesFile) validate() error {
 
 func (a *app) ruleUpdate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "update RULE", Short: "Replace a rule's definition", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
-		Long:    "Replace a rule's definition from a file or from the flags of 'fleetctl rule add'. Omitted fields are reset.",
+		Use: "update RULE", Short: "Replace a rule's definition", Args: exactArgs("RULE"),
+		ValidArgsFunction: firstArg(a.completeRules),
+		Long: "Replace a rule's definition from a file or from the flags of 'fleetctl rule add'. " +
+			"Omitted fields are reset.",
 		Example: "  fleetctl rule update rule-0123456789abcdef -f rule.yaml",
 	}
 	r := newRuleFlags(cmd)
@@ -63,7 +65,8 @@ func (a *app) ruleUpdate() *cobra.Command {
 			if a.isJSON() {
 				return s.printRecorded()
 			}
-			if err := a.printLine("rule %s updated; follow the deployment with 'fleetctl ruleset status --wait'", r.ID); err != nil {
+			if err := a.printLine("rule %s updated; follow the deployment with 'fleetctl ruleset status --wait'",
+				r.ID); err != nil {
 				return err
 			}
 			return a.showImpact(cmd.Context(), s, *spec)
@@ -74,8 +77,9 @@ func (a *app) ruleUpdate() *cobra.Command {
 
 func (a *app) ruleExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export", Short: "Export the tenant's rules as YAML", Args: exactArgs(), Example: "  fleetctl rule export > rules.yaml",
-		Long: "Print the tenant's rules as YAML for 'fleetctl rule import'. With -o json, print the API objects.",
+		Use: "export", Short: "Export the tenant's rules as YAML", Args: exactArgs(),
+		Example: "  fleetctl rule export > rules.yaml",
+		Long:    "Print the tenant's rules as YAML for 'fleetctl rule import'. With -o json, print the API objects.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
 			all, err := s.ListRules(cmd.Context(), s.tenant, client.RuleFilter{}, s.recordItems)
 			if err != nil {
@@ -119,7 +123,8 @@ func (a *app) ruleImport() *cobra.Command {
 		Long: "Atomically import a file in the format of 'fleetctl rule export'. Rules with an existing ID are updated\n" +
 			"and the others are added. Missing IDs are generated. --prune deletes rules that are not in the file.\n\n" +
 			"An ID belongs to one tenant, so remove the IDs to copy rules to another tenant.",
-		Example: "  fleetctl rule import -f rules.yaml --dry-run\n  fleetctl rule import -f rules.yaml --prune --yes --reason 'ticket 7'",
+		Example: "  fleetctl rule import -f rules.yaml --dry-run\n  fleetctl rule import -f rules.yaml --prune --yes " +
+			"--reason 'ticket 7'",
 	}
 	file := cmd.Flags().StringP("file", "f", "", "YAML or JSON file with the rules; - for standard input")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -177,7 +182,8 @@ func (a *app) showImported(r apiv1.RuleImportResult) error {
 	if r.DryRun {
 		verb = "would be"
 	}
-	if err := a.printLine("%d rules %s added, %d changed, %d deleted; %d unchanged", len(r.Added), verb, len(r.Changed), len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
+	if err := a.printLine("%d rules %s added, %d changed, %d deleted; %d unchanged", len(r.Added), verb, len(r.Changed),
+		len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
 		return err
 	}
 	return a.printLine("follow the deployment with 'fleetctl ruleset status --wait'")
@@ -185,7 +191,8 @@ func (a *app) showImported(r apiv1.RuleImportResult) error {
 
 func (a *app) modeTenant() *cobra.Command {
 	return &cobra.Command{
-		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the tenant's default mode", Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
+		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the tenant's default mode",
+		Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
 		Long: "Set the default mode for the tenant's hosts in mode inherit. It is stored as a rule of kind mode without\n" +
 			"conditions. More specific mode rules take precedence.",
 		Example: "  fleetctl mode tenant block\n  fleetctl mode set shop.example.com inherit",

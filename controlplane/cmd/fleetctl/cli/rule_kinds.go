@@ -19,7 +19,8 @@ func newScopeFlags(a *app, cmd *cobra.Command) *scopeFlags {
 	f := cmd.Flags()
 	f.StringVar(&p.host, "host", "", "limit to this host (default: all of the tenant's hosts)")
 	f.StringVar(&p.path, "path", "", "limit to this path; * matches one segment and ** any number, as in /users/*/orders")
-	f.StringVar(&p.parameter, "parameter", "", "limit to this parameter name in the query, form, JSON body, cookies or headers")
+	f.StringVar(&p.parameter, "parameter", "",
+		"limit to this parameter name in the query, form, JSON body, cookies or headers")
 	f.StringVar(&p.point, "point", "", `limit to this point, as JSON such as [["post"],["json_doc"],["hash","user"]]`)
 	f.StringVar(&p.comment, "comment", "", "comment to store with the rule")
 	f.StringVar(&p.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
@@ -37,7 +38,8 @@ func (p *scopeFlags) apply(a *app, cmd *cobra.Command, spec *fleet.RuleSpec) err
 		spec.Point = fleet.Point{{"any", p.parameter}}
 	case p.point != "":
 		if err := fleet.DecodeStrict([]byte(p.point), &spec.Point); err != nil {
-			return usagef(cmd, `--point %q is not a JSON list of lists such as [["post"],["json_doc"],["hash","user"]]: %v`, p.point, err)
+			return usagef(cmd,
+				`--point %q is not a JSON list of lists such as [["post"],["json_doc"],["hash","user"]]: %v`, p.point, err)
 		}
 	}
 	if p.host != "" {
@@ -68,7 +70,8 @@ func (a *app) addRule(cmd *cobra.Command, noun, id string, spec fleet.RuleSpec) 
 	if a.isJSON() {
 		return s.printRecorded()
 	}
-	if err := a.printLine("%s %s added; follow the deployment with 'fleetctl ruleset status --wait'", noun, r.ID); err != nil {
+	if err := a.printLine("%s %s added; follow the deployment with 'fleetctl ruleset status --wait'", noun,
+		r.ID); err != nil {
 		return err
 	}
 	return a.showImpact(cmd.Context(), s, spec)
@@ -94,7 +97,10 @@ func (a *app) listRules(cmd *cobra.Command, kind fleet.RuleKind) error {
 		return err
 	}
 	return printTable(s, items, header, func(r apiv1.RuleView) []any {
-		return []any{r.ID, r.Spec.Kind, ruleText(r.Spec), pointText(r.Spec.Point), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment, a.age(r.CreatedAt)}
+		return []any{
+			r.ID, r.Spec.Kind, ruleText(r.Spec), pointText(r.Spec.Point), conditionsText(r.Spec.Conditions),
+			ruleExpiryText(r), r.Spec.Comment, a.age(r.CreatedAt),
+		}
 	})
 }
 
@@ -103,7 +109,8 @@ const vpatchLong = "A virtual patch blocks an exploit at the edge until the appl
 	"to it."
 
 func (a *app) vpatchCommand() *cobra.Command {
-	return commandGroup("vpatch", "Manage virtual patches", vpatchLong, a.vpatchAdd(), a.kindList("vpatch", "virtual patches", fleet.RuleVPatch), a.deleteRule("vpatch", "a virtual patch"))
+	return commandGroup("vpatch", "Manage virtual patches", vpatchLong, a.vpatchAdd(),
+		a.kindList("vpatch", "virtual patches", fleet.RuleVPatch), a.deleteRule("vpatch", "a virtual patch"))
 }
 
 func (a *app) vpatchAdd() *cobra.Command {
@@ -112,7 +119,9 @@ func (a *app) vpatchAdd() *cobra.Command {
 		Long: vpatchLong + "\n\n" +
 			"A patch blocks attack types (--type) or a pattern (--pattern). With neither, it blocks every request\n" +
 			"that has a value at the parameter or point, or every request to the path.",
-		Example: "  fleetctl vpatch add --path /items/* --parameter id --type sqli\n  fleetctl vpatch add --host shop.example.com --path /search --parameter page --pattern '[^0-9]'\n  fleetctl vpatch add --path /debug/** --expires 30d --comment 'until release 7'",
+		Example: "  fleetctl vpatch add --path /items/* --parameter id --type sqli\n  fleetctl vpatch add --host " +
+			"shop.example.com --path /search --parameter page --pattern '[^0-9]'\n  fleetctl vpatch add --path " +
+			"/debug/** --expires 30d --comment 'until release 7'",
 	}
 	types := cmd.Flags().StringSlice("type", nil, "comma-separated attack types to block")
 	pattern := cmd.Flags().String("pattern", "", "RE2 regular expression to block")
@@ -136,14 +145,18 @@ const detectorLong = "A detector extends the managed rules with a custom pattern
 	"and blocked according to the mode. It is a rule of kind regex, so 'fleetctl rule' commands apply to it."
 
 func (a *app) detectorCommand() *cobra.Command {
-	return commandGroup("detector", "Manage custom detectors", detectorLong, a.detectorAdd(), a.kindList("detector", "custom detectors", fleet.RuleRegex), a.deleteRule("detector", "a custom detector"))
+	return commandGroup("detector", "Manage custom detectors", detectorLong, a.detectorAdd(),
+		a.kindList("detector", "custom detectors", fleet.RuleRegex), a.deleteRule("detector", "a custom detector"))
 }
 
 func (a *app) detectorAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add PATTERN", Short: "Add a custom detector", Args: exactArgs("PATTERN"), ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    detectorLong + "\n\nStart with --experimental, which reports without blocking. Test it with 'fleetctl rule test --url URL'.",
-		Example: "  fleetctl detector add '(?i)union\\s+select' --type sqli --experimental\n  fleetctl detector add 'cmd=[a-z]+;' --type rce --host shop.example.com --path /admin/**",
+		Use: "add PATTERN", Short: "Add a custom detector", Args: exactArgs("PATTERN"),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Long: detectorLong +
+			"\n\nStart with --experimental, which reports without blocking. Test it with 'fleetctl rule test --url URL'.",
+		Example: "  fleetctl detector add '(?i)union\\s+select' --type sqli --experimental\n  fleetctl detector add " +
+			"'cmd=[a-z]+;' --type rce --host shop.example.com --path /admin/**",
 	}
 	kind := cmd.Flags().String("type", string(fleet.AttackCustom), "attack type to report for matches")
 	experimental := cmd.Flags().Bool("experimental", false, "report matches without blocking")
@@ -151,7 +164,10 @@ func (a *app) detectorAdd() *cobra.Command {
 	scope := newScopeFlags(a, cmd)
 	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: args[0], AttackType: fleet.AttackType(strings.TrimSpace(*kind)), Experimental: *experimental}
+		spec := fleet.RuleSpec{
+			Kind: fleet.RuleRegex, Pattern: args[0], AttackType: fleet.AttackType(strings.TrimSpace(*kind)),
+			Experimental: *experimental,
+		}
 		if err := scope.apply(a, cmd, &spec); err != nil {
 			return err
 		}

@@ -23,7 +23,8 @@ import (
 )
 
 func (a *app) rulesetCommand() *cobra.Command {
-	return commandGroup("ruleset", "Manage rule versions, deployment status and managed rules releases", "", a.rulesetStatus(), a.rulesetHistory(), a.rulesetDiff(), a.rulesetSnapshot(), a.rulesetRestore(),
+	return commandGroup("ruleset", "Manage rule versions, deployment status and managed rules releases", "",
+		a.rulesetStatus(), a.rulesetHistory(), a.rulesetDiff(), a.rulesetSnapshot(), a.rulesetRestore(),
 		a.rulesetList(), a.rulesetCompare(), a.rulesetWithdraw())
 }
 
@@ -103,7 +104,8 @@ func (a *app) showReceipt(r apiv1.RulesetStatus) error {
 
 func (a *app) rulesetHistory() *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "List versions of the tenant's rules, newest first", Args: exactArgs(), Example: "  fleetctl ruleset history",
+		Use: "history", Short: "List versions of the tenant's rules, newest first", Args: exactArgs(),
+		Example: "  fleetctl ruleset history",
 		Long: "List changes to the tenant's rules, newest first. A version identifies the rules after that change and\n" +
 			"is accepted by 'ruleset diff', 'snapshot' and 'restore'.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, _ []string) error {
@@ -113,7 +115,10 @@ func (a *app) rulesetHistory() *cobra.Command {
 				return err
 			}
 			return printTable(s, items, header, func(v apiv1.RulesetVersion) []any {
-				return []any{v.Version, a.age(v.Time), v.Actor, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
+				return []any{
+					v.Version, a.age(v.Time), v.Actor, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed),
+					summarizeRuleIDs(v.Deleted), v.Reason,
+				}
 			})
 		}),
 	}
@@ -135,15 +140,18 @@ func summarizeRuleIDs(ids []fleet.RuleID) string {
 func (s *session) rulesAt(ctx context.Context, version string) (apiv1.RulesetSnapshot, error) {
 	n, err := strconv.ParseUint(version, 10, 64)
 	if err != nil {
-		return apiv1.RulesetSnapshot{}, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'", version)
+		return apiv1.RulesetSnapshot{}, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'",
+			version)
 	}
 	return s.GetRulesetVersion(ctx, s.tenant, n, s.record)
 }
 
 func (a *app) rulesetSnapshot() *cobra.Command {
 	return &cobra.Command{
-		Use: "snapshot VERSION", Short: "Print the tenant's rules at a version", Args: exactArgs("VERSION"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
-		Long: "Print the tenant's rules at a version as YAML for 'fleetctl rule import'. Use 'fleetctl rule export'\nfor the current rules.",
+		Use: "snapshot VERSION", Short: "Print the tenant's rules at a version", Args: exactArgs("VERSION"),
+		ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
+		Long: "Print the tenant's rules at a version as YAML for 'fleetctl rule import'. Use 'fleetctl rule " +
+			"export'\nfor the current rules.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			snap, err := s.rulesAt(cmd.Context(), args[0])
 			if err != nil {
@@ -159,8 +167,11 @@ func (a *app) rulesetSnapshot() *cobra.Command {
 
 func (a *app) rulesetDiff() *cobra.Command {
 	return &cobra.Command{
-		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exactArgs("VERSION", "VERSION"), ValidArgsFunction: cobra.NoFileCompletions, Example: "  fleetctl ruleset diff 1042 1077",
-		Long: "Show the rules that differ between two versions. Lines from the first start with - and lines from the\nsecond with +.",
+		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions",
+		Args: exactArgs("VERSION", "VERSION"), ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  fleetctl ruleset diff 1042 1077",
+		Long: "Show the rules that differ between two versions. Lines from the first start with - and lines from " +
+			"the\nsecond with +.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			before, err := s.rulesAt(cmd.Context(), args[0])
 			if err != nil {
@@ -217,10 +228,12 @@ func (a *app) printRuleDiff(sign string, rules []apiv1.RuleEntry) error {
 
 func (a *app) rulesetRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore VERSION", Short: "Restore the tenant's rules to a version", Args: exactArgs("VERSION"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "restore VERSION", Short: "Restore the tenant's rules to a version", Args: exactArgs("VERSION"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Restore the tenant's rules to a version, deleting rules that were added since. The restore creates a\n" +
 			"new version and is deployed through the canary like any other change.",
-		Example: "  fleetctl ruleset restore 1042 --dry-run\n  fleetctl ruleset restore 1042 --yes --reason 'rule r7 blocks the shop'",
+		Example: "  fleetctl ruleset restore 1042 --dry-run\n  fleetctl ruleset restore 1042 --yes --reason 'rule r7 " +
+			"blocks the shop'",
 	}
 	dry := cmd.Flags().Bool("dry-run", false, "show the changes without applying them")
 	yes := yesFlag(cmd)
@@ -252,12 +265,17 @@ func (a *app) rulesetList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"VERSION", "DIGEST", "AVAILABLE", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r apiv1.ManagedRelease) []any {
+			return printTable(s, items, []string{
+				"VERSION", "DIGEST", "AVAILABLE", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN",
+			}, func(r apiv1.ManagedRelease) []any {
 				withdrawn := ""
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
 				}
-				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), a.age(r.PublishedAt), joinComma(r.Groups), joinComma(r.CanaryGroups), withdrawn}
+				return []any{
+					r.Version, r.Digest.Short(), yesNo(r.Available), a.age(r.PublishedAt), joinComma(r.Groups),
+					joinComma(r.CanaryGroups), withdrawn,
+				}
 			})
 		}),
 	}
@@ -280,7 +298,8 @@ func rulesetText(g fleet.Group) string {
 
 func (a *app) rulesetWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw VERSION", Short: "Withdraw a managed rules release", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeRulesets),
+		Use: "withdraw VERSION", Short: "Withdraw a managed rules release", Args: exactArgs("VERSION"),
+		ValidArgsFunction: firstArg(a.completeRulesets),
 		Long: "Withdraw a managed rules release. Groups that run it immediately roll back to their previous release\n" +
 			"on all nodes, and no node loads it again. No signatures are required. To also prevent a compromised\n" +
 			"control plane from restoring the release, use 'fleetctl release rules withdraw' afterward.",
@@ -308,8 +327,10 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 
 func (a *app) rulesetCompare() *cobra.Command {
 	return &cobra.Command{
-		Use: "compare FROM TO", Short: "Compare two managed rules releases", Args: exactArgs("FROM", "TO"), ValidArgsFunction: perArg(a.completeRulesets, a.completeRulesets),
-		Long:    "Show the rules, lists, detectors and exclusions that differ between two releases. FROM and TO are\npublished versions or files.",
+		Use: "compare FROM TO", Short: "Compare two managed rules releases", Args: exactArgs("FROM", "TO"),
+		ValidArgsFunction: perArg(a.completeRulesets, a.completeRulesets),
+		Long: "Show the rules, lists, detectors and exclusions that differ between two releases. FROM and TO " +
+			"are\npublished versions or files.",
 		Example: "  fleetctl ruleset compare 1.3.0 ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var both [2]managed.Content
@@ -354,14 +375,16 @@ func (a *app) rulesetContent(ctx context.Context, source string) (managed.Conten
 	}
 	i := slices.IndexFunc(all, func(r apiv1.ManagedRelease) bool { return r.Version == source })
 	if i < 0 {
-		return managed.Content{}, fleet.NewError(fleet.ErrNotFound, "version", "release %s does not exist: see 'fleetctl ruleset list'", source)
+		return managed.Content{}, fleet.NewError(fleet.ErrNotFound, "version",
+			"release %s does not exist: see 'fleetctl ruleset list'", source)
 	}
 	var b bytes.Buffer
 	if err := s.DownloadReleaseFile(ctx, all[i].Digest, &b); err != nil {
 		return managed.Content{}, err
 	}
 	if fleet.DigestOf(b.Bytes()) != all[i].Digest {
-		return managed.Content{}, fleet.NewError(fleet.ErrCorrupt, "digest", "release %s was corrupted in transit: try again", source)
+		return managed.Content{}, fleet.NewError(fleet.ErrCorrupt, "digest",
+			"release %s was corrupted in transit: try again", source)
 	}
 	return managed.Decode(b.Bytes())
 }

@@ -25,7 +25,9 @@ func noon() time.Time { return time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC) }
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"fleetctl": func() {
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-		code := cli.Run(ctx, cli.Options{Args: os.Args[1:], In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Getenv: os.Getenv, Now: noon})
+		code := cli.Run(ctx, cli.Options{
+			Args: os.Args[1:], In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Getenv: os.Getenv, Now: noon,
+		})
 		stop()
 		os.Exit(code)
 	}})
@@ -47,7 +49,9 @@ func TestScripts(t *testing.T) {
 			}
 			return nil
 		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){"api": cmdAPI, "exits": cmdExits, "same": cmdSame, "mode": cmdMode, "snapshot": cmdSnapshot},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"api": cmdAPI, "exits": cmdExits, "same": cmdSame, "mode": cmdMode, "snapshot": cmdSnapshot,
+		},
 	})
 }
 
@@ -67,7 +71,9 @@ func cmdAPI(ts *testscript.TestScript, _ bool, args []string) {
 func cmdSnapshot(ts *testscript.TestScript, _ bool, args []string) {
 	f, err := os.Create(ts.MkAbs(args[0]))
 	ts.Check(err)
-	e := snapshot.Envelope{Cluster: "c1", Incarnation: 1, Index: 77, Term: 3, Time: noon().Add(-time.Hour), Member: "m1", Software: "v1"}
+	e := snapshot.Envelope{
+		Cluster: "c1", Incarnation: 1, Index: 77, Term: 3, Time: noon().Add(-time.Hour), Member: "m1", Software: "v1",
+	}
 	_, err = snapshot.Write(f, e, func(string) (fleet.Sealed, error) { return fleet.Sealed{}, nil }, func(w io.Writer) error {
 		_, err := io.WriteString(w, "{\"format\":1,\"index\":77}\n{\"table\":\"tenants\",\"row\":{\"id\":\"acme\"}}\n")
 		return err

@@ -45,7 +45,10 @@ func (a *app) settings() (settings, error) {
 	if err != nil {
 		return s, err
 	}
-	env := settings{Token: a.Getenv("FLEETCTL_TOKEN"), CACert: a.Getenv("FLEETCTL_CACERT"), Tenant: fleet.TenantID(a.Getenv("FLEETCTL_TENANT"))}
+	env := settings{
+		Token: a.Getenv("FLEETCTL_TOKEN"), CACert: a.Getenv("FLEETCTL_CACERT"),
+		Tenant: fleet.TenantID(a.Getenv("FLEETCTL_TENANT")),
+	}
 	if v := a.Getenv("FLEETCTL_ADDR"); v != "" {
 		env.Addr = strings.Split(v, ",")
 	}
@@ -167,7 +170,8 @@ func (a *app) clientOptions() (o client.Options, tenant fleet.TenantID, err erro
 			return o, "", err
 		}
 		if o.Token = strings.TrimSpace(string(b)); o.Token == "" || strings.ContainsAny(o.Token, " \t\r\n") {
-			return o, "", fleet.Invalid("token-file", "%s does not contain a token: expected one line such as eft1.…", s.TokenFile)
+			return o, "", fleet.Invalid("token-file", "%s does not contain a token: expected one line such as eft1.…",
+				s.TokenFile)
 		}
 	}
 	if fleet.HasBadChecksum(o.Token) {
@@ -193,7 +197,8 @@ func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 			return nil, err
 		}
 		if s.tenant = who.Token.Tenant; s.tenant == "" {
-			return nil, usagef(cmd, "an operator token requires a tenant: use --tenant or set FLEETCTL_TENANT (list them with 'fleetctl tenant list')")
+			return nil, usagef(cmd,
+				"an operator token requires a tenant: use --tenant or set FLEETCTL_TENANT (list them with 'fleetctl tenant list')")
 		}
 	}
 	return s, fleet.ValidateID("tenant", s.tenant)
@@ -294,13 +299,15 @@ func allowStale() map[string]string { return map[string]string{annotationStale: 
 func (a *app) checkStale(cmd *cobra.Command) error {
 	given := cmd.Flags().Changed("max-age")
 	if given && (a.flags.maxAge <= 0 || a.flags.maxAge > maxAgeLimit) {
-		return usagef(cmd, "invalid --max-age %s: use a positive duration such as 10s, at most %s", a.flags.maxAge, maxAgeLimit)
+		return usagef(cmd, "invalid --max-age %s: use a positive duration such as 10s, at most %s",
+			a.flags.maxAge, maxAgeLimit)
 	}
 	if a.flags.stale = a.flags.stale || given; !a.flags.stale {
 		return nil
 	}
 	if cmd.Annotations[annotationStale] == "" {
-		return usagef(cmd, "'%s' does not support --stale or --max-age, which apply only to list and show commands", cmd.CommandPath())
+		return usagef(cmd, "'%s' does not support --stale or --max-age, which apply only to list and show commands",
+			cmd.CommandPath())
 	}
 	return nil
 }

@@ -18,18 +18,22 @@ import (
 )
 
 func (a *app) tenantCommand() *cobra.Command {
-	return commandGroup("tenant", "Manage tenants", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantUnquarantine(), a.tenantDataManifest(), a.tenantUpdatePolicy())
+	return commandGroup("tenant", "Manage tenants", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(),
+		a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantUnquarantine(), a.tenantDataManifest(),
+		a.tenantUpdatePolicy())
 }
 
 func (a *app) tenantAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add ID", Short: "Create a tenant", Args: exactArgs("ID"), ValidArgsFunction: cobra.NoFileCompletions,
-		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
+		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin " +
+			"10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
 	var in apiv1.TenantCreate
 	f := cmd.Flags()
 	f.StringVar(&in.Name, "name", "", "display name")
-	f.StringVar((*string)(&in.Form), "form", "", "security_edge (default), hybrid or on_premise; must be the form of the group")
+	f.StringVar((*string)(&in.Form), "form", "",
+		"security_edge (default), hybrid or on_premise; must be the form of the group")
 	f.StringVar((*string)(&in.Group), "group", "", "node group that serves the tenant (default \"default\")")
 	allow := f.StringSlice("allow-origin", nil, "private address range allowed for the tenant's origins; repeatable")
 	targets := f.StringSlice("allow-target", nil, "private address range allowed for the tenant's integrations; repeatable")
@@ -88,7 +92,8 @@ func (a *app) tenantList() *cobra.Command {
 
 func (a *app) tenantShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [ID]", Short: "Show a tenant (default: the token's tenant)", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"), Annotations: allowStale(),
+		Use: "show [ID]", Short: "Show a tenant (default: the token's tenant)", Example: "  fleetctl tenant show acme",
+		Args: maxArgs("ID"), Annotations: allowStale(),
 		ValidArgsFunction: firstArg(a.completeTenants),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -131,7 +136,9 @@ func (a *app) showTenant(t fleet.Tenant) error {
 func (a *app) tenantUpdate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "update ID", Short: "Update a tenant", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
-		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme --clear-allowed-origins\n  fleetctl tenant update acme --event-days 30\n  fleetctl tenant update bank --form hybrid --group bank-nodes",
+		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme " +
+			"--clear-allowed-origins\n  fleetctl tenant update acme --event-days 30\n  fleetctl tenant update bank " +
+			"--form hybrid --group bank-nodes",
 	}
 	f := cmd.Flags()
 	name := f.String("name", "", "display name")
@@ -209,8 +216,9 @@ func mergePrefixes(current, add []netip.Prefix, reset bool) *[]netip.Prefix {
 
 func (a *app) tenantDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete ID", Short: "Delete a tenant without hosts", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
-		Example: "  fleetctl tenant delete acme --yes",
+		Use: "delete ID", Short: "Delete a tenant without hosts", Args: exactArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTenants),
+		Example:           "  fleetctl tenant delete acme --yes",
 	}
 	yes := yesFlag(cmd)
 	cmd.RunE = a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
@@ -232,30 +240,34 @@ func (a *app) tenantDelete() *cobra.Command {
 
 func (a *app) tenantChanges() *cobra.Command {
 	return &cobra.Command{
-		Use: "changes", Short: "List tenants with changes that are not fully deployed", Args: exactArgs(), Example: "  fleetctl tenant changes",
-		Long: "List tenants whose changes are queued for the canary, baking on it, stopped by it, or quarantined.",
+		Use: "changes", Short: "List tenants with changes that are not fully deployed", Args: exactArgs(),
+		Example: "  fleetctl tenant changes",
+		Long:    "List tenants whose changes are queued for the canary, baking on it, stopped by it, or quarantined.",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, _ []string) error {
 			items, err := s.ListChanges(cmd.Context(), s.recordItems)
 			if err != nil {
 				return err
 			}
-			return printTable(s, items, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
-				if c.Quarantine != nil {
-					return []any{c.Tenant, "quarantined", "", a.age(c.Quarantine.At), c.Quarantine.Reason}
-				}
-				return []any{c.Tenant, c.State, c.Node, a.age(c.Since), c.Reason}
-			})
+			return printTable(s, items, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"},
+				func(c fleet.ChangeStatus) []any {
+					if c.Quarantine != nil {
+						return []any{c.Tenant, "quarantined", "", a.age(c.Quarantine.At), c.Quarantine.Reason}
+					}
+					return []any{c.Tenant, c.State, c.Node, a.age(c.Since), c.Reason}
+				})
 		}),
 	}
 }
 
 func (a *app) tenantQuarantine() *cobra.Command {
 	return &cobra.Command{
-		Use: "quarantine ID", Short: "Freeze a tenant's deployed configuration", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Use: "quarantine ID", Short: "Freeze a tenant's deployed configuration", Args: exactArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTenants),
 		Long: "Keep the nodes on the tenant's currently deployed rules and hosts. Later changes are stored but not\n" +
 			"deployed, and a change on the canary is rolled back. Certificates are still renewed, new hosts are\n" +
 			"still served, and other tenants are unaffected. --reason is required and is shown to the tenant.",
-		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl tenant unquarantine acme",
+		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl " +
+			"tenant unquarantine acme",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if a.flags.reason == "" {
 				return fleet.Invalid("reason", "--reason is required for a quarantine and is shown to the tenant")
@@ -268,15 +280,17 @@ func (a *app) tenantQuarantine() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return s.report("tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s", c.Tenant)
+			return s.report("tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s",
+				c.Tenant)
 		},
 	}
 }
 
 func (a *app) tenantUnquarantine() *cobra.Command {
 	return &cobra.Command{
-		Use: "unquarantine ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
-		Example: "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
+		Use: "unquarantine ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTenants),
+		Example:           "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
 		RunE: a.withSession(func(cmd *cobra.Command, s *session, args []string) error {
 			c, err := s.UnquarantineTenant(cmd.Context(), fleet.TenantID(args[0]), s.record)
 			if err != nil {
@@ -289,7 +303,8 @@ func (a *app) tenantUnquarantine() *cobra.Command {
 
 func (a *app) tenantDataManifest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "data-manifest [ID]", Short: "List the tenant data that leaves the nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Use: "data-manifest [ID]", Short: "List the tenant data that leaves the nodes", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTenants),
 		Long: "List every kind of message that nodes send for a tenant, with its destination, trigger, fields and\n" +
 			"volume. Fields derived from requests are marked, and are masked before they leave the node.\n" +
 			"Requests themselves go only to the tenant's origins.",
@@ -355,7 +370,8 @@ func (a *app) tenantUpdatePolicy() *cobra.Command {
 		Long: "Show or set when rollouts may update a customer's dedicated node group. Omitted settings are unchanged.\n\n" +
 			"If the vendor's policy differs, the more restrictive setting applies. Emergency rollouts ignore the ring\n" +
 			"and windows, but not a hold.",
-		Example: "  fleetctl tenant update-policy --ring 2 --window 'sat,sun 02:00-05:00'\n  fleetctl tenant update-policy --hold 720h --pin 1.4.2\n  fleetctl tenant update-policy --hold 0 --window always",
+		Example: "  fleetctl tenant update-policy --ring 2 --window 'sat,sun 02:00-05:00'\n  fleetctl tenant " +
+			"update-policy --hold 720h --pin 1.4.2\n  fleetctl tenant update-policy --hold 0 --window always",
 	}
 	f := cmd.Flags()
 	ring := f.Int("ring", 0, "release ring, from 0 (first) to 3 (last)")
@@ -450,7 +466,9 @@ func parseWindows(texts []string) (windows []fleet.Window, err error) {
 		var n [4]int
 		_, err := fmt.Sscanf(span, daySpan, &n[0], &n[1], &n[2], &n[3])
 		if w.From, w.To = 60*n[0]+n[1], 60*n[2]+n[3]; err != nil || windowText(w) != text || w.From >= w.To {
-			return nil, fleet.Invalid("window", "invalid window %q: use a form such as 'sat,sun 02:00-05:00' or 22:00-24:00, and split windows at midnight", text)
+			return nil, fleet.Invalid("window",
+				"invalid window %q: use a form such as 'sat,sun 02:00-05:00' or 22:00-24:00, and split windows at midnight",
+				text)
 		}
 		windows = append(windows, w)
 	}
@@ -458,7 +476,8 @@ func parseWindows(texts []string) (windows []fleet.Window, err error) {
 }
 
 func (a *app) completeTenants(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.clusterSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Tenant, error) {
-		return s.ListTenants(ctx, limit)
-	}, func(v fleet.Tenant) string { return string(v.ID) })
+	return completeList(cmd, a.clusterSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Tenant, error) {
+			return s.ListTenants(ctx, limit)
+		}, func(v fleet.Tenant) string { return string(v.ID) })
 }

@@ -17,14 +17,17 @@ func (a *app) tokenCommand() *cobra.Command {
 func (a *app) tokenCreate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create", Short: "Create an API token", Args: exactArgs(),
-		Long:    "Create an API token. The token is shown only once and is the only text written to standard output.\nOnly its hash is stored.",
-		Example: "  fleetctl token create --tenant acme --comment 'deploy pipeline' > token\n  fleetctl token create --operator --comment backup\n  fleetctl token create --user alice --scope hosts:read --ttl 30d > token",
+		Long: "Create an API token. The token is shown only once and is the only text written to standard " +
+			"output.\nOnly its hash is stored.",
+		Example: "  fleetctl token create --tenant acme --comment 'deploy pipeline' > token\n  fleetctl token create " +
+			"--operator --comment backup\n  fleetctl token create --user alice --scope hosts:read --ttl 30d > token",
 	}
 	var in apiv1.TokenCreate
 	cmd.Flags().StringVar(&in.Comment, "comment", "", "description of the token")
 	cmd.Flags().StringVar(&in.User, "user", "", "create a personal token for this user of the tenant or vendor")
 	scope := permissionsFlag(cmd, "scope", "restrict the token to this permission; repeatable (see 'fleetctl role list')")
-	ttl := cmd.Flags().String("ttl", "", "token lifetime, such as 30d or 12h (default: 90d for personal tokens, otherwise unlimited)")
+	ttl := cmd.Flags().String("ttl", "",
+		"token lifetime, such as 30d or 12h (default: 90d for personal tokens, otherwise unlimited)")
 	operator := cmd.Flags().Bool("operator", false, "create an operator token instead of a tenant token")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in.Permissions = scope()
@@ -80,8 +83,9 @@ func (a *app) tokenSession(cmd *cobra.Command, operator, personal bool) (*sessio
 
 func (a *app) tokenList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List API tokens (all tenants for operators without --tenant)", Args: exactArgs(), Annotations: allowStale(),
-		Example: "  fleetctl token list\n  fleetctl token list --idle 90d",
+		Use: "list", Short: "List API tokens (all tenants for operators without --tenant)", Args: exactArgs(),
+		Annotations: allowStale(),
+		Example:     "  fleetctl token list\n  fleetctl token list --idle 90d",
 	}
 	idle := cmd.Flags().String("idle", "", "only tokens unused for this long, such as 90d")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -97,8 +101,13 @@ func (a *app) tokenList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printTable(s, items, []string{"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "EXPIRES", "AGE"}, func(t fleet.Token) []any {
-			return []any{t.ID, t.Role, t.Tenant, t.Comment, t.Owner, joinCompact(t.Permissions), a.age(t.LastUsedAt), a.age(t.ExpiresAt), a.age(t.CreatedAt)}
+		return printTable(s, items, []string{
+			"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "EXPIRES", "AGE",
+		}, func(t fleet.Token) []any {
+			return []any{
+				t.ID, t.Role, t.Tenant, t.Comment, t.Owner, joinCompact(t.Permissions), a.age(t.LastUsedAt),
+				a.age(t.ExpiresAt), a.age(t.CreatedAt),
+			}
 		})
 	}
 	return cmd
@@ -140,7 +149,8 @@ func (a *app) tokenRotate() *cobra.Command {
 
 func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke ID", Short: "Revoke an API token", Example: "  fleetctl token revoke tok-0123456789abcdef", Args: exactArgs("ID"),
+		Use: "revoke ID", Short: "Revoke an API token", Example: "  fleetctl token revoke tok-0123456789abcdef",
+		Args:              exactArgs("ID"),
 		ValidArgsFunction: firstArg(a.completeTokens),
 		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
 			e, err := s.RevokeToken(cmd.Context(), s.tenant, fleet.TokenID(args[0]), s.record)
@@ -156,7 +166,8 @@ func (a *app) tokenRevoke() *cobra.Command {
 }
 
 func (a *app) completeTokens(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Token, error) {
-		return s.ListTokens(ctx, s.tenant, client.IdleFilter{}, limit)
-	}, func(v fleet.Token) string { return string(v.ID) })
+	return completeList(cmd, a.scopeSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Token, error) {
+			return s.ListTokens(ctx, s.tenant, client.IdleFilter{}, limit)
+		}, func(v fleet.Token) string { return string(v.ID) })
 }

@@ -18,7 +18,8 @@ const triggerLong = "A trigger fires when one client's events reach a threshold 
 	"  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h"
 
 func (a *app) triggerCommand() *cobra.Command {
-	return commandGroup("trigger", "Manage automatic responses to client activity", triggerLong, a.triggerAdd(), a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerDelete())
+	return commandGroup("trigger", "Manage automatic responses to client activity", triggerLong, a.triggerAdd(),
+		a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerDelete())
 }
 
 // triggerFlags registers the flags that define a trigger and returns a function that builds its spec.
@@ -58,7 +59,8 @@ func triggerFlags(cmd *cobra.Command) func() fleet.TriggerSpec {
 func (a *app) triggerAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add", Short: "Add a trigger", Long: triggerLong, Args: exactArgs(),
-		Example: "  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h\n  fleetctl trigger add --count hits --threshold 100 --within 10m --notify",
+		Example: "  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h\n  fleetctl " +
+			"trigger add --count hits --threshold 100 --within 10m --notify",
 	}
 	spec := triggerFlags(cmd)
 	id := cmd.Flags().String("id", "", "trigger ID (default: generated)")
@@ -111,7 +113,8 @@ func (a *app) triggerList() *cobra.Command {
 
 func (a *app) triggerShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show TRIGGER", Short: "Show a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger show trigger-0123456789abcdef",
+		Use: "show TRIGGER", Short: "Show a trigger", Args: exactArgs("TRIGGER"),
+		ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger show trigger-0123456789abcdef",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			v, err := s.GetTrigger(cmd.Context(), s.tenant, fleet.TriggerID(args[0]), s.record)
 			if err != nil {
@@ -135,7 +138,8 @@ func (a *app) triggerShow() *cobra.Command {
 
 func (a *app) triggerTest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "test", Short: "Preview the addresses that a trigger would match", Args: exactArgs(), Long: "Show the addresses that a trigger would match based on the stored events. Nothing is changed.",
+		Use: "test", Short: "Preview the addresses that a trigger would match", Args: exactArgs(),
+		Long:    "Show the addresses that a trigger would match based on the stored events. Nothing is changed.",
 		Example: "  fleetctl trigger test --count payloads --threshold 3 --within 24h --list gray",
 	}
 	spec := triggerFlags(cmd)
@@ -176,7 +180,8 @@ func (a *app) triggerTest() *cobra.Command {
 
 func (a *app) triggerDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete TRIGGER", Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
+		Use: "delete TRIGGER", Short: "Delete a trigger", Args: exactArgs("TRIGGER"),
+		ValidArgsFunction: firstArg(a.completeTriggers), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
 		Long: "Delete a trigger. Its list entries remain until they expire (see 'fleetctl iplist list').",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			id := fleet.TriggerID(args[0])
@@ -192,7 +197,8 @@ func (a *app) triggerDelete() *cobra.Command {
 }
 
 func (a *app) completeTriggers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.tenantSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.Trigger, error) {
-		return s.ListTriggers(ctx, s.tenant, limit)
-	}, func(v fleet.Trigger) string { return string(v.ID) })
+	return completeList(cmd, a.tenantSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Trigger, error) {
+			return s.ListTriggers(ctx, s.tenant, limit)
+		}, func(v fleet.Trigger) string { return string(v.ID) })
 }

@@ -14,13 +14,16 @@ import (
 )
 
 func (a *app) userCommand() *cobra.Command {
-	return commandGroup("user", "Manage users", "", a.userAdd(), a.userList(), a.userShow(), a.userSetRoles(), a.userDisable(), a.userEnable(), a.userDelete())
+	return commandGroup("user", "Manage users", "", a.userAdd(), a.userList(), a.userShow(), a.userSetRoles(),
+		a.userDisable(), a.userEnable(), a.userDelete())
 }
 
 func (a *app) userAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
-		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add bob --tenant acme --role analyst",
+		Use: "add NAME", Short: "Create a tenant user, or a vendor user without --tenant", Args: exactArgs("NAME"),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add bob " +
+			"--tenant acme --role analyst",
 	}
 	in := apiv1.UserCreate{}
 	roles := rolesFlag(cmd)
@@ -36,7 +39,8 @@ func (a *app) userAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return s.report("user %s created; to create their first token, run: fleetctl token create --user %s%s", u.ID, args[0], tenantHint(u.Tenant))
+		return s.report("user %s created; to create their first token, run: fleetctl token create --user %s%s", u.ID,
+			args[0], tenantHint(u.Tenant))
 	}
 	return cmd
 }
@@ -142,7 +146,8 @@ func (a *app) showUser(u fleet.User) error {
 
 func (a *app) userShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exactArgs("NAME"), Annotations: allowStale(),
+		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exactArgs("NAME"),
+		Annotations:       allowStale(),
 		ValidArgsFunction: firstArg(a.completeUsers),
 		RunE: a.withScope(func(cmd *cobra.Command, s *session, args []string) error {
 			res, err := s.GetUser(cmd.Context(), s.tenant, args[0], s.record)
@@ -172,7 +177,8 @@ func (a *app) userSetRoles() *cobra.Command {
 		names := roleNames(*roles)
 		get := func(o client.Option) (fleet.User, error) { return s.GetUser(cmd.Context(), s.tenant, args[0], o) }
 		return modify(get, func(u fleet.User) error {
-			u, err := s.UpdateUser(cmd.Context(), s.tenant, args[0], apiv1.UserUpdate{Roles: &names}, client.IfMatch(u), s.record)
+			u, err := s.UpdateUser(cmd.Context(), s.tenant, args[0], apiv1.UserUpdate{Roles: &names},
+				client.IfMatch(u), s.record)
 			if err != nil {
 				return err
 			}
@@ -225,14 +231,16 @@ func (a *app) printConfirmations(s apiv1.Settled, done string) error {
 		return err
 	}
 	if len(s.Unconfirmed) > 0 {
-		a.notef("not confirmed by %s: stale reads there may still succeed until the member contacts the leader; stop it to prevent this", joinComma(s.Unconfirmed))
+		a.notef("not confirmed by %s: stale reads there may still succeed until the member contacts the leader; stop "+
+			"it to prevent this", joinComma(s.Unconfirmed))
 	}
 	return nil
 }
 
 func (a *app) userDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a user and their tokens", Example: "  fleetctl user delete alice --yes", Args: exactArgs("NAME"),
+		Use: "delete NAME", Short: "Delete a user and their tokens", Example: "  fleetctl user delete alice --yes",
+		Args:              exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeUsers),
 	}
 	yes := yesFlag(cmd)
@@ -257,7 +265,8 @@ func (a *app) userDelete() *cobra.Command {
 }
 
 func (a *app) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return completeList(cmd, a.scopeSession, func(ctx context.Context, s *session, limit client.Option) ([]fleet.User, error) {
-		return s.ListUsers(ctx, s.tenant, client.IdleFilter{}, limit)
-	}, func(v fleet.User) string { return string(v.ID) })
+	return completeList(cmd, a.scopeSession,
+		func(ctx context.Context, s *session, limit client.Option) ([]fleet.User, error) {
+			return s.ListUsers(ctx, s.tenant, client.IdleFilter{}, limit)
+		}, func(v fleet.User) string { return string(v.ID) })
 }

@@ -58,7 +58,10 @@ func (p *progress) end() {
 }
 
 // wait calls poll until it reports done, showing its status line. It retries while the API is unavailable.
-func (a *app) wait(ctx context.Context, timeout time.Duration, timeoutMsg string, poll func(context.Context) (done bool, line string, err error)) error {
+func (a *app) wait(
+	ctx context.Context, timeout time.Duration, timeoutMsg string,
+	poll func(context.Context) (done bool, line string, err error),
+) error {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	p := a.newProgress()
@@ -94,7 +97,8 @@ func (a *app) wait(ctx context.Context, timeout time.Duration, timeoutMsg string
 
 func (a *app) hostWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait NAME", Short: "Wait until a host is active", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "wait NAME", Short: "Wait until a host is active", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Wait until a host is active, meaning that it serves HTTPS through the edge with a valid certificate.\n" +
 			"Pending conditions are shown while waiting. Exits 5 on timeout.",
 		Example: "  fleetctl host wait shop.example.com --timeout 10m",
@@ -106,9 +110,10 @@ func (a *app) hostWait() *cobra.Command {
 			return err
 		}
 		active := func(h apiv1.HostView) bool { return h.Observed.Status == fleet.StatusActive }
-		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h apiv1.HostView) error {
-			return a.printLine("host %s is active", h.Name)
-		})
+		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("host %s is not active", name), active,
+			func(h apiv1.HostView) error {
+				return a.printLine("host %s is active", h.Name)
+			})
 	})
 	return cmd
 }
@@ -127,7 +132,8 @@ func hostLine(o fleet.HostObserved) string {
 
 func (a *app) hostCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check NAME", Short: "Check a host's DNS records now", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "check NAME", Short: "Check a host's DNS records now", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Trigger an immediate check of the host's DNS records. The result appears in 'fleetctl host show'.\n" +
 			"With --wait, the command prints the result, or exits 5 on timeout.",
 		Example: "  fleetctl host check shop.example.com\n  fleetctl host check shop.example.com --wait",
@@ -150,13 +156,17 @@ func (a *app) hostCheck() *cobra.Command {
 		checked := func(h apiv1.HostView) bool {
 			return !h.Observed.Routing.NextCheck.Equal(before.Observed.Routing.NextCheck)
 		}
-		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("the DNS of %s was not checked", name), checked, a.showHost)
+		return a.awaitHost(cmd.Context(), s, name, *timeout, fmt.Sprintf("the DNS of %s was not checked", name),
+			checked, a.showHost)
 	})
 	return cmd
 }
 
 // awaitHost polls a host until done returns true, then prints it.
-func (a *app) awaitHost(ctx context.Context, s *session, name fleet.HostName, timeout time.Duration, timeoutMsg string, done func(apiv1.HostView) bool, show func(apiv1.HostView) error) error {
+func (a *app) awaitHost(
+	ctx context.Context, s *session, name fleet.HostName, timeout time.Duration, timeoutMsg string,
+	done func(apiv1.HostView) bool, show func(apiv1.HostView) error,
+) error {
 	var h apiv1.HostView
 	err := a.wait(ctx, timeout, timeoutMsg, func(ctx context.Context) (bool, string, error) {
 		var err error

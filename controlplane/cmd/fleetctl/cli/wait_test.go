@@ -37,7 +37,8 @@ func TestWatch_PrintsChangesUntilDeleted(t *testing.T) {
 			defer cancel()
 			var out lines
 			code, errs := run(ctx, t, api, &out, "node", "show", "n1", "--watch", "-o", tt.output)
-			if code != fleet.ExitNotFound || strings.Count(out.String(), tt.want) != 1 || !strings.Contains(out.String(), "eu") || !strings.Contains(out.String(), "us") {
+			if code != fleet.ExitNotFound || strings.Count(out.String(), tt.want) != 1 ||
+				!strings.Contains(out.String(), "eu") || !strings.Contains(out.String(), "us") {
 				t.Errorf("got exit code %d, output:\n%s%s", code, out.String(), errs)
 			}
 			if tt.output == "json" && out.String() != tt.want {

@@ -35,7 +35,8 @@ const checkLong = "Load a bundle with the same code and limits as a node, and re
 
 func checkCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check --bundle FILE | --state --config FILE", Short: "Check whether a node would load a bundle or release", Long: checkLong, Args: program.NoArguments,
+		Use:   "check --bundle FILE | --state --config FILE",
+		Short: "Check whether a node would load a bundle or release", Long: checkLong, Args: program.NoArguments,
 		Example: "  edgenode check --bundle ruleset-1.4.0.json --releases releases.json --config /etc/edgefleet/edge.yaml",
 	}
 	path := cmd.Flags().String("bundle", "", "bundle or managed rules file to load")
@@ -153,7 +154,8 @@ func check(ctx context.Context, b []byte, configPath, listPath string) (string, 
 	if err := engine.Replay(ctx, m); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("loaded managed rules %s: %d files, %d detectors, %d exclusions", version, len(content.Files), len(content.Detectors), len(content.Exclusions)), nil
+	return fmt.Sprintf("loaded managed rules %s: %d files, %d detectors, %d exclusions", version, len(content.Files),
+		len(content.Detectors), len(content.Exclusions)), nil
 }
 
 // unversioned is the version of managed rules that are read from a file. Only a release list assigns versions.
@@ -199,7 +201,8 @@ func verifyRules(d fleet.Digest, configPath, listPath string) (string, error) {
 	}
 	i := slices.IndexFunc(listed, func(r fleet.RulesRelease) bool { return r.Digest == d })
 	if i < 0 {
-		return "", fleet.NewError(fleet.ErrDenied, "bundle", "%s does not list these rules: add them with 'fleetctl release rules add'", listPath)
+		return "", fleet.NewError(fleet.ErrDenied, "bundle",
+			"%s does not list these rules: add them with 'fleetctl release rules add'", listPath)
 	}
 	_, err = trust.Accept(listed[i], time.Now())
 	return listed[i].Version, err

@@ -27,13 +27,15 @@ import (
 func Command(alter func(*edgenode.Options)) *cobra.Command {
 	root := &cobra.Command{
 		Use: "edgenode", Short: "Run the worker of an Edgefleet edge node",
-		Long: "edgenode terminates TLS, inspects requests and forwards them. edgesupervisor starts it and passes it the listening sockets.",
+		Long: "edgenode terminates TLS, inspects requests and forwards them. edgesupervisor starts it and passes it " +
+			"the listening sockets.",
 	}
 	var path string
 	run := &cobra.Command{
 		Use: "run", Short: "Serve traffic until SIGTERM or until the supervisor exits", Args: program.NoArguments,
-		Example: "  edgesupervisor run --config /etc/edgefleet/edge.yaml   # starts: edgenode run --config /etc/edgefleet/edge.yaml",
-		RunE:    func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), path, alter) },
+		Example: "  edgesupervisor run --config /etc/edgefleet/edge.yaml   # starts: edgenode run --config " +
+			"/etc/edgefleet/edge.yaml",
+		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), path, alter) },
 	}
 	run.Flags().StringVar(&path, "config", "/etc/edgefleet/edge.yaml", "path to the node configuration file")
 	root.AddCommand(run, checkCommand(), explainCommand(), inspectCommand(), rulesetCommand())
@@ -68,7 +70,8 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 		cancel()
 	}()
 	tel, err := observability.Setup(ctx, observability.Options{
-		Service: "edgenode", Instance: string(id.Trust.Node), OTLPEndpoint: s.OTLPEndpoint, LogLevel: s.LogLevel, LogFormat: s.LogFormat,
+		Service: "edgenode", Instance: string(id.Trust.Node), OTLPEndpoint: s.OTLPEndpoint, LogLevel: s.LogLevel,
+		LogFormat: s.LogFormat,
 	})
 	if err != nil {
 		return err
@@ -79,7 +82,9 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 	}
 	o := edgenode.Options{
 		Config: s, Identity: id, HTTPS: inherited.Listeners[handoff.HTTPS], HTTP: inherited.Listeners[handoff.HTTP],
-		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot, Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Commands: inherited.Commands(), Notify: inherited.Send, Telemetry: tel,
+		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot,
+		Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Commands: inherited.Commands(),
+		Notify: inherited.Send, Telemetry: tel,
 	}
 	if alter != nil {
 		alter(&o)

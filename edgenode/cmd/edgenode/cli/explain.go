@@ -42,11 +42,14 @@ const explainLong = "Explain how a node would inspect a request: the matching ma
 func explainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain", Short: "Explain how a node would inspect a request", Long: explainLong, Args: program.NoArguments,
-		Example: "  edgenode explain --config /etc/edgefleet/edge.yaml --curl \"curl 'https://shop.example.com/?id=1'\"\n  edgenode explain --release ruleset-1.4.0.json --request request.txt",
+		Example: "  edgenode explain --config /etc/edgefleet/edge.yaml --curl \"curl " +
+			"'https://shop.example.com/?id=1'\"\n  edgenode explain --release ruleset-1.4.0.json --request request.txt",
 	}
 	f := cmd.Flags()
-	file, curl := f.String("request", "", "file that contains a raw HTTP request"), f.String("curl", "", "curl command line that describes the request")
-	configPath, releasePath := f.String("config", "", "path to the node configuration file"), f.String("release", "", "managed rules release file")
+	file, curl := f.String("request", "", "file that contains a raw HTTP request"), f.String("curl", "",
+		"curl command line that describes the request")
+	configPath, releasePath := f.String("config", "", "path to the node configuration file"), f.String("release", "",
+		"managed rules release file")
 	var set fleet.Sensitivity
 	f.IntVar(&set.ParanoiaLevel, "paranoia-level", 0, "paranoia level (default the host's)")
 	f.IntVar(&set.Threshold, "threshold", 0, "score at which a request is malicious (default the host's)")
@@ -140,8 +143,10 @@ func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine 
 		return err
 	}
 	store, err := state.Open(state.Options{
-		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster, Incarnation: id.Trust.Incarnation, ManifestKeys: id.ManifestKeys, RecoveryKey: id.Trust.RecoveryKey,
-		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, UpdatesRoot: root, Managed: engine, Telemetry: observability.Discard(),
+		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster,
+		Incarnation: id.Trust.Incarnation, ManifestKeys: id.ManifestKeys, RecoveryKey: id.Trust.RecoveryKey,
+		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, UpdatesRoot: root, Managed: engine,
+		Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		return err
@@ -169,13 +174,15 @@ func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine 
 func printExplanation(w io.Writer, x sample.Result) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	m := x.Managed
-	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, threshold %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
+	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, threshold %d\n",
+		x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
 	if x.Reason != "" {
 		_, _ = fmt.Fprintf(t, "reason\t%s\n", x.Reason)
 	}
 	for _, e := range x.Findings {
 		for _, r := range e.Rules {
-			_, _ = fmt.Fprintf(t, "rule %s\t%s: %s, at %s: %s\n", r.ID, e.Type, r.Message, cmp.Or(e.Point, "the request"), strings.Join(e.Payloads, " | "))
+			_, _ = fmt.Fprintf(t, "rule %s\t%s: %s, at %s: %s\n", r.ID, e.Type, r.Message,
+				cmp.Or(e.Point, "the request"), strings.Join(e.Payloads, " | "))
 		}
 	}
 	return t.Flush()

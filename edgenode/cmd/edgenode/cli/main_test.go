@@ -12,7 +12,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"edgenode": func() { os.Exit(program.Execute(context.Background(), cli.Command(nil))) }})
+	testscript.Main(m, map[string]func(){
+		"edgenode": func() { os.Exit(program.Execute(context.Background(), cli.Command(nil))) },
+	})
 }
 
 func TestScripts(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -122,7 +123,7 @@ func testConcurrentWriters(t *testing.T, first, second certmagic.Storage) {
 	a, err := first.Load(t.Context(), "concurrent/x")
 	must(t, err)
 	if b, err := second.Load(t.Context(), "concurrent/x"); err != nil || string(a) != string(b) ||
-		string(a[:13]) != "4 of writer "+string(a[12]) {
+		!strings.HasPrefix(string(a), "value 4 from writer ") {
 		t.Errorf("stores disagree on the last write: %q and %q, %v", a, b, err)
 	}
 }

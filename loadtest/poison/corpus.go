@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/apiv1"
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -107,11 +108,25 @@ func (c *changes) corpus() ([]change, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules := "/v1/tenants/" + string(customer) + "/rules"
-	host := "/v1/tenants/" + string(customer) + "/hosts/" + string(customerHost)
+	cl := c.fleet.Client
 	expires := time.Now().Add(time.Hour)
-	level := func(n int) apiv1.HostUpdate {
-		return apiv1.HostUpdate{Sensitivity: &fleet.Sensitivity{ParanoiaLevel: n}}
+	setLevel := func(n int) func(context.Context) error {
+		return func(ctx context.Context) error {
+			in := apiv1.HostUpdate{Sensitivity: &fleet.Sensitivity{ParanoiaLevel: n}}
+			_, err := cl.UpdateHost(ctx, customer, customerHost, in, client.IfMatchAny())
+			return err
+		}
+	}
+	createRule := func(t fleet.TenantID, in apiv1.RuleCreate) func(context.Context) error {
+		return func(ctx context.Context) error { return errorOf(cl.CreateRule(ctx, t, in)) }
+	}
+	createSwitch := func(in apiv1.KillSwitchCreate) func(context.Context) error {
+		return func(ctx context.Context) error { return errorOf(cl.CreateKillSwitch(ctx, in)) }
+	}
+	// The typed client cannot encode null fields.
+	createNullRule := func(ctx context.Context) error {
+		body := json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`)
+		return cl.Do(ctx, http.MethodPost, "/v1/tenants/"+nullFields+"/rules", nil, body, nil)
 	}
 	everything := fleet.RuleSpec{
 		Kind: fleet.RuleVPatch, Conditions: []fleet.RuleCondition{{Type: fleet.MatchRegex, Point: "uri", Value: "^/"}},
@@ -123,6 +138,7 @@ func (c *changes) corpus() ([]change, error) {
 			RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi},
 		}
 	}
+	importMany := func(ctx context.Context) error { return errorOf(cl.ImportRules(ctx, oversizedFile, many)) }
 	const api = "the API"
 	seeded := func(part string) acceptedChange {
 		return acceptedChange{
@@ -132,18 +148,17 @@ func (c *changes) corpus() ([]change, error) {
 	}
 	return []change{
 		{part: oversizedFile, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)},
+			{api, importMany},
 			{"fleetctl release rules add", c.publish("2.0.0", content[oversizedFile])},
 			c.check(oversizedFile, content),
 		}, accepted: []acceptedChange{seeded(oversizedFile)}},
 		{part: nullFields, rejected: []attempt{
 			{
-				api, c.post("/v1/tenants/"+nullFields+"/rules",
-					json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`)),
+				api, createNullRule,
 			}, c.check(nullFields, content),
 		}, accepted: []acceptedChange{seeded(nullFields), c.release("2.1.0", content[nullFields])}},
 		{part: fieldCount, rejected: []attempt{
-			{api, c.post("/v1/tenants/"+fieldCount+"/rules", apiv1.RuleCreate{Spec: invalidRules()[fieldCount][1]})},
+			{api, createRule(fieldCount, apiv1.RuleCreate{Spec: invalidRules()[fieldCount][1]})},
 			c.check(fieldCount, content),
 		}, accepted: []acceptedChange{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
 		{part: killSwitchType, rejected: []attempt{
@@ -151,23 +166,27 @@ func (c *changes) corpus() ([]change, error) {
 				api, c.post("/v1/killswitches",
 					apiv1.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires}),
 			},
-			{api, c.post("/v1/killswitches", apiv1.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
+			{api, createSwitch(apiv1.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, accepted: []acceptedChange{{
 			name: "a kill switch that bypassed validation", status: c.rolloutStatus,
-			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", apiv1.RolloutAction{Action: "retry"}),
+			do: func(ctx context.Context) error {
+				return errorOf(cl.ControlRollout(ctx, badSwitchRollout, apiv1.RolloutAction{Action: "retry"}))
+			},
 		}}},
 		{part: panickingConfig, accepted: []acceptedChange{{
-			name: "a valid paranoia level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)),
+			name: "a valid paranoia level", do: setLevel(fleet.MaxParanoiaLevel),
 			status: c.tenantStatus(customer),
-			fix:    c.fixTenant(customer, c.call(http.MethodPatch, host, level(0))),
+			fix:    c.fixTenant(customer, setLevel(0)),
 		}}},
 		{
 			part:     blockingRule,
-			rejected: []attempt{{api, c.post(rules, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}},
+			rejected: []attempt{{api, createRule(customer, apiv1.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}},
 			accepted: []acceptedChange{{
-				name: "a valid rule", do: c.post(rules, apiv1.RuleCreate{ID: "everything", Spec: everything}),
+				name: "a valid rule", do: createRule(customer, apiv1.RuleCreate{ID: "everything", Spec: everything}),
 				status: c.tenantStatus(customer),
-				fix:    c.fixTenant(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
+				fix: c.fixTenant(customer, func(ctx context.Context) error {
+					return cl.DeleteRule(ctx, customer, "everything", client.IfMatchAny())
+				}),
 			}},
 		},
 		{
@@ -176,6 +195,9 @@ func (c *changes) corpus() ([]change, error) {
 		},
 	}, nil
 }
+
+// errorOf returns only the error of a call.
+func errorOf[T any](_ T, err error) error { return err }
 
 // badManagedRules returns the bad content of a managed rules release for each part.
 func badManagedRules() (map[string][]byte, error) {
@@ -228,7 +250,7 @@ func (c *changes) release(version string, content []byte) acceptedChange {
 		if err := c.publish(version, content)(ctx); err != nil {
 			return err
 		}
-		return c.post("/v1/rollouts", apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})(ctx)
+		return errorOf(c.fleet.Client.StartRollout(ctx, apiv1.RolloutStart{RolloutRequest: apiv1.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true}}))
 	}}
 }
 

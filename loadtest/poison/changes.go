@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 	"time"
 
@@ -251,13 +250,6 @@ func (c *changes) rolloutStatus(ctx context.Context) (s changeStatus, err error)
 	return s, err
 }
 
-// call returns a function that sends an unconditional API request.
-func (c *changes) call(method, path string, in any) func(ctx context.Context) error {
-	return func(ctx context.Context) error {
-		return c.fleet.Client.Do(ctx, method, path, nil, in, nil, client.IfMatchAny())
-	}
-}
-
 // fixTenant returns a function that applies the given fixes to a tenant and waits until every node has them.
 func (c *changes) fixTenant(t fleet.TenantID, do ...func(ctx context.Context) error) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
@@ -275,8 +267,4 @@ func (c *changes) fixTenant(t fleet.TenantID, do ...func(ctx context.Context) er
 			return err
 		})
 	}
-}
-
-func (c *changes) post(path string, in any) func(ctx context.Context) error {
-	return c.call(http.MethodPost, path, in)
 }

@@ -142,7 +142,8 @@ func (c *changes) corpus() ([]change, error) {
 	const api = "the API"
 	seeded := func(part string) acceptedChange {
 		return acceptedChange{
-			name: "rules that bypassed validation", do: c.post("/v1/tenants/"+part+"/unquarantine", nil),
+			name:   "rules that bypassed validation",
+			do:     func(ctx context.Context) error { return errorOf(cl.UnquarantineTenant(ctx, fleet.TenantID(part))) },
 			status: c.tenantStatus(fleet.TenantID(part)),
 		}
 	}
@@ -163,7 +164,7 @@ func (c *changes) corpus() ([]change, error) {
 		}, accepted: []acceptedChange{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
 		{part: killSwitchType, rejected: []attempt{
 			{
-				api, c.post("/v1/killswitches",
+				api, createSwitch(
 					apiv1.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires}),
 			},
 			{api, createSwitch(apiv1.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},

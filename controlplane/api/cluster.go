@@ -337,7 +337,7 @@ func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Bod
 
 func removedError(id fleet.MemberID) error {
 	return fleet.NewError(fleet.ErrDenied, "id",
-		"member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id)
+		"member %s was removed from the cluster: join it again with a new token and an empty data directory", id)
 }
 
 // IDPath identifies an object by ID.

@@ -127,7 +127,7 @@ func (s *Server) fromCertificate(c *Caller, r *http.Request) error {
 				"the forwarding member %s was removed from the cluster: try another member", id.Member)
 		}
 		return fleet.NewError(fleet.ErrDenied, "certificate",
-			"member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id.Member)
+			"member %s was removed from the cluster: join it again with a new token and an empty data directory", id.Member)
 	}
 	if forwarded {
 		if _, known := v.Member(c.Member); !known {

@@ -131,7 +131,7 @@ var deterministic = []string{
 	"controlplane/fsm", "controlplane/hoststate",
 }
 
-// forbiddenDeps maps each exposed binary to the modules that it must not link.
+// forbiddenDeps maps the node binaries and fleetctl to the modules and packages that they must not link.
 var forbiddenDeps = map[string][]string{
 	"edgenode/cmd/edgenode": {
 		"github.com/hashicorp/raft", "github.com/nats-io/nats-server", "github.com/hashicorp/consul",

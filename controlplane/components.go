@@ -144,7 +144,7 @@ func (m *member) openKeys(ctx context.Context) (err error) {
 	if m.keys, err = m.kek.Open(ctx); err != nil || m.keys == nil {
 		return err
 	}
-	m.library = blobs.New(m.state, m.keys).With(m.releases.Files)
+	m.library = blobs.New(m.state, m.keys).WithFiles(m.releases.Files)
 	return nil
 }
 

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// ManifestSubject returns the NATS subject for manifests addressed to the node. Members map a node's SPIFFE ID to its
-// subjects and deny access to those of other nodes.
+// ManifestSubject returns the NATS subject for manifests addressed to the node. Members authorize subjects by the
+// node's SPIFFE ID, so a node cannot use another node's subjects.
 func (n NodeID) ManifestSubject() string { return "hd.node." + string(n) }
 
 // ManifestSubject returns the NATS subject for manifests shared by all nodes of the group.
@@ -42,7 +42,7 @@ type BlobRequest struct {
 	Offset int64 `json:"offset"`
 }
 
-// Headers of a blob reply, for the blob's total size or an error kind.
+// Headers of a blob reply. BlobSizeHeader has the blob's total size, and BlobErrorHeader has the kind of an error.
 const (
 	BlobSizeHeader  = "Blob-Size"
 	BlobErrorHeader = "Blob-Error"
@@ -138,7 +138,8 @@ type Report struct {
 	Format int `json:"format,omitempty"`
 }
 
-// MergeKnown returns r with omitted manifest kinds filled in from known, provided that known is from the same boot.
+// MergeKnown returns r with the omitted manifest kinds copied from known. boot is the boot that reported known. If it
+// differs from r.Boot, r is returned unchanged.
 func (r Report) MergeKnown(boot string, known []ManifestReport) Report {
 	if boot == r.Boot {
 		r.Manifests = MergeManifestReports(known, r.Manifests)
@@ -183,8 +184,8 @@ const MaxRejectedBundles = 16
 // MaxMissingCertificates is the maximum length of Report.MissingCertificates.
 const MaxMissingCertificates = 16
 
-// maxReportText limits the short strings of a report in bytes. maxReason limits a rejection reason and the root of a
-// rejected manifest, which may be arbitrary.
+// Limits on the strings of a report, in bytes. maxReportText applies to IDs and versions. maxReason applies to a
+// manifest's rejection reason and to its root, which can be any string if the manifest was rejected.
 const (
 	maxReportText = 128
 	maxReason     = 4 << 10

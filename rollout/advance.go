@@ -271,7 +271,7 @@ func (a *planner) completeBake() {
 }
 
 // haltOnFailure halts the rollout if the release was withdrawn, too many nodes failed or the gate failed. It reports
-// whether it did.
+// whether it did. Halting is what triggers an automatic rollback (see startRollback).
 func (a *planner) haltOnFailure() bool {
 	if a.Listed != a.next.To.Digest {
 		a.transition(fleet.NodeRolloutHalted, fleet.CauseNotListed, a.next.To.String()+" was withdrawn")

@@ -23,7 +23,7 @@ import (
 )
 
 func (a *API) registerRules() {
-	a.registerRuleSets()
+	a.registerRuleTools()
 	a.registerMasks()
 	a.registerRuleHistory()
 	a.registerLists()

@@ -22,7 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-func (a *API) registerRuleSets() {
+func (a *API) registerRuleTools() {
 	server.Handle(a.Server, server.Operation{
 		ID: "rule-update", Tag: tagRules,
 		Method: http.MethodPut, Path: "/v1/tenants/{tenant}/rules/{id}",

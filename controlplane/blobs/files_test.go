@@ -61,7 +61,7 @@ func TestFiles_FetchesAndServesManagedRules(t *testing.T) {
 	}
 
 	// The library serves the manifest's blob, and the metadata and content that it references.
-	lib := f.members[1].With(two)
+	lib := f.members[1].WithFiles(two)
 	v := f.members[1].state.Read()
 	if err := lib.Refresh(v); err != nil {
 		t.Fatal(err)

@@ -78,8 +78,8 @@ func New(s *state.Store, k *keys.Keys) *Library {
 	return &Library{store: s, keys: k, cache: newCache(), trees: map[slot][]retainedTree{}}
 }
 
-// With makes l also serve the managed rules in f. It must be called before l is used.
-func (l *Library) With(f *Files) *Library {
+// WithFiles makes l also serve the managed rules in f. It must be called before l is used.
+func (l *Library) WithFiles(f *Files) *Library {
 	l.files = f
 	return l
 }
@@ -87,8 +87,8 @@ func (l *Library) With(f *Files) *Library {
 // minDeriveInterval is the minimum time between derivations, which coalesces bursts of writes.
 const minDeriveInterval = 100 * time.Millisecond
 
-// Run keeps the trees current until ctx is done, and calls changed, if not nil, after each state change. A tree that
-// fails to derive retains its previous version (see Err), so one tenant cannot stop the member or other trees.
+// Run keeps the trees current until ctx is done. If changed is not nil, Run calls it after each state change. A tree
+// that fails to derive keeps its previous version (see Err), so one tenant cannot stop the member or other trees.
 // Concurrent Run calls share the work.
 func (l *Library) Run(ctx context.Context, changed func(ctx context.Context) error) error {
 	for {
@@ -220,7 +220,7 @@ func (l *Library) rootLocked(g fleet.GroupName, key treeKey) fleet.Digest {
 }
 
 // CanaryDigest returns the digest of a tenant's bundle in the canary tree. It returns false if the trees are older than
-// index.
+// index or do not contain the tenant.
 func (l *Library) CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool) {
 	l.deriving.Lock()
 	defer l.deriving.Unlock()
@@ -260,8 +260,8 @@ func (l *Library) GroupManifests(v *state.View, g fleet.GroupName) ([]fleet.Sign
 	return l.NodeManifests(v, g, "")
 }
 
-// NodeManifests returns the signed manifests for a node. These are its group's manifests, replaced by the canary
-// manifests if it is the canary.
+// NodeManifests returns the signed manifests for a node. The canary node gets the canary manifest of each kind that has
+// one. Otherwise a node gets its group's manifest.
 func (l *Library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
 	var manifests []fleet.SignedManifest
 	for _, kind := range fleet.ManifestKinds {

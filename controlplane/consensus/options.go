@@ -134,7 +134,8 @@ func (o Options) validateDisk() error {
 	return nil
 }
 
-// config returns the hashicorp/raft configuration for o.
+// config returns the hashicorp/raft configuration for o. Pre-vote is on: it is the library's default, and the transport
+// supports it (see rewritePreVote).
 func (o Options) config(notify chan<- bool) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.Member)

@@ -102,8 +102,8 @@ func (p *processor) checkReferences(s fleet.IncidentSpec) error {
 	return nil
 }
 
-// reserveIncidentSlot makes room for a new incident, if necessary by deleting the incident that was resolved first. It
-// reports false if the limit is reached and none is resolved.
+// reserveIncidentSlot makes room for a new incident, if necessary by deleting the oldest resolved incident. It
+// reports false if the limit is reached and no incident is resolved.
 func (p *processor) reserveIncidentSlot() bool {
 	all := p.tx.Incidents()
 	if len(all) < fleet.MaxIncidents {

@@ -5,8 +5,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// integrationPut creates or updates an integration. Its address was validated before it was encrypted and is checked
-// again on every dial.
+// integrationPut creates or updates an integration. It cannot validate the address, which is encrypted. The address is
+// validated before the command is proposed and again on every dial.
 func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 	i := b.Integration
 	before, ok := p.tx.Integration(i.Tenant, i.ID)

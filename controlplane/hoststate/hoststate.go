@@ -50,8 +50,8 @@ func (p *Plan) isDue(when, now time.Time) (due bool) {
 	return false
 }
 
-// Decide returns a host's new observed state and the actions that are due. The results of DNS checks and handshakes
-// must already be applied with ApplyDNSCheck and ApplyHandshake.
+// Decide returns a host's new observed state and the actions that are due, including the first certificate order and
+// each renewal. The results of DNS checks and handshakes must already be applied with ApplyDNSCheck and ApplyHandshake.
 func Decide(f Facts, s Schedule) (fleet.HostObserved, Plan) {
 	o := f.Host.Observed
 	var p Plan

@@ -212,10 +212,10 @@ func Page() string {
 	var b strings.Builder
 	b.WriteString("# Host status messages\n\n" +
 		"Each unmet condition of a host (ownership, certificate or routing) has a stable reason code. " +
-		"`fleetctl host show NAME`\n" +
+		"`fleetctl host show HOST`\n" +
 		"prints it with an explanation. The API returns it in `advice`, with the fields `reason`, `observation`,\n" +
 		"`required_action`, `responsible` and `next_check`.\n\n" +
-		"`fleetctl host check NAME` checks the host immediately and retries an order that the CA rejected.\n\n" +
+		"`fleetctl host check HOST` checks the host immediately and retries an order that the CA rejected.\n\n" +
 		"This page is generated from the code.\n")
 	for _, m := range Messages {
 		fmt.Fprintf(&b,

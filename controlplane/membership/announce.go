@@ -31,8 +31,9 @@ type Announcer struct {
 	Logger *slog.Logger
 }
 
-// Run sends this member's addresses to the cluster until they are registered, and again after a long period
-// without a leader. A removed member receives no more Raft traffic, so this is how it learns of its removal and exits.
+// Run sends this member's addresses to the cluster until they are registered, and again after reannounceAfter
+// without a leader. A removed member receives no Raft traffic, so it learns of its removal here: Run returns
+// fleet.ErrDenied, and the member exits.
 func (a *Announcer) Run(ctx context.Context) error {
 	lastErr := ""
 	backoff := retry.NewBackoff(100*time.Millisecond, 5*time.Second)

@@ -19,9 +19,10 @@ var ErrConnBroken = errors.New("connection broken by injected network fault")
 
 // Link describes the network conditions in one direction between two members.
 type Link struct {
-	// Stalled blocks traffic, like a lost route. Refused breaks connections and refuses new ones, like a rejecting
-	// firewall.
-	Stalled, Refused bool
+	// Stalled blocks traffic, like a lost route.
+	Stalled bool
+	// Refused breaks connections and refuses new ones, like a firewall that rejects packets.
+	Refused bool
 	// Delay is the latency of each chunk.
 	Delay time.Duration
 }
@@ -48,13 +49,13 @@ func NewNetwork(delay time.Duration) *Network {
 }
 
 // Set changes the link in one direction.
-func (n *Network) Set(from, to fleet.MemberID, w Link) {
+func (n *Network) Set(from, to fleet.MemberID, link Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.links[pair{from, to}] = w
+	n.links[pair{from, to}] = link
 	var broken []net.Conn
 	for c, p := range n.conns {
-		if w.Refused && (p == pair{from, to} || p == pair{to, from}) {
+		if link.Refused && (p == pair{from, to} || p == pair{to, from}) {
 			broken = append(broken, c)
 		}
 	}
@@ -81,23 +82,23 @@ func (n *Network) wake() {
 func (n *Network) link(from, to fleet.MemberID) (Link, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w, ok := n.links[pair{from, to}]
+	link, ok := n.links[pair{from, to}]
 	if !ok {
-		w = n.base
+		link = n.base
 	}
-	return w, n.changed
+	return link, n.changed
 }
 
 // Transmit blocks for as long as one chunk takes to travel between two members. It returns ErrConnBroken if the link is
 // refused.
 func (n *Network) Transmit(ctx context.Context, from, to fleet.MemberID) error {
 	for {
-		w, changed := n.link(from, to)
+		link, changed := n.link(from, to)
 		switch {
-		case w.Refused:
+		case link.Refused:
 			return ErrConnBroken
-		case !w.Stalled:
-			return sleep(ctx, w.Delay)
+		case !link.Stalled:
+			return sleep(ctx, link.Delay)
 		}
 		select {
 		case <-changed:

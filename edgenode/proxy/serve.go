@@ -30,8 +30,8 @@ func (p *Proxy) serveHTTPS(x *exchange) {
 		x.respondError("unknown_host", http.StatusMisdirectedRequest)
 		return
 	}
-	// Otherwise a connection could be reused for another tenant's host, or to bypass a stricter client certificate
-	// policy.
+	// Check the host against the connection's SNI name. Otherwise a client could reuse the connection for another
+	// tenant's host, or to bypass a stricter client certificate policy.
 	if !ok || !x.connectionAllows(name, sni) {
 		x.host = nil // reveal nothing about the host
 		x.respondError("other_host", http.StatusMisdirectedRequest)
@@ -119,7 +119,8 @@ func (x *exchange) writeChallengeResponse(keyAuth string) {
 	_, _ = x.w.Write([]byte(keyAuth)) // fails only if the client is gone
 }
 
-// servePlain redirects to HTTPS, unless the host allows plain HTTP from another CDN that terminates TLS.
+// servePlain redirects to HTTPS. It forwards the request instead if the host allows plain HTTP, because a CDN
+// terminates its TLS, and has no client certificate policy.
 func (x *exchange) servePlain(name string) {
 	if !x.host.Plain || x.host.ClientPolicy != "" {
 		x.redirect(name)

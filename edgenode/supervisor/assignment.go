@@ -300,7 +300,7 @@ func (u *updater) reexec(ctx context.Context) {
 	}
 }
 
-// rollBack restores the previous release.
+// rollBack restores the previous release. This rollback is local to the node and needs no control plane.
 func (u *updater) rollBack(ctx context.Context, before releases.Journal, reason error) {
 	release := before.Release
 	failed := u.disk.Journal().Assignment.Release

@@ -12,13 +12,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Each argument costs about as much time as a small request.
+// Limits on the number of arguments. Inspecting one argument takes about as long as inspecting a small request.
 const (
 	// maxArguments limits the arguments that Coraza reads from a query or a body.
 	maxArguments = 1000
 	// maxDecoded limits the arguments that addDecodedArguments adds. It equals the parser's limit on values.
 	maxDecoded = 4096
-	// maxDecodedPlain limits those among them that are plain text.
+	// maxDecodedPlain limits the added arguments that are plain text.
 	maxDecodedPlain = 500
 )
 
@@ -110,7 +110,7 @@ func isWord(s string) bool {
 	return true
 }
 
-// isNumeric reports whether a word is a decimal or hexadecimal number or a UUID, in which no rule finds an attack.
+// isNumeric reports whether word is a decimal number, a hexadecimal number or a UUID. No rule matches such values.
 func isNumeric(word string) bool { return strings.Trim(word, "0123456789abcdefABCDEF.-") == "" }
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }

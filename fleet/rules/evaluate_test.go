@@ -21,7 +21,7 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		field string
 	}{
 		"unknown kind":        {fleet.RuleSpec{Kind: "rewrite"}, "kind"},
-		"a mode":              {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
+		"valid mode":          {fleet.RuleSpec{Kind: "mode", Mode: "safe_blocking"}, ""},
 		"invalid mode":        {fleet.RuleSpec{Kind: "mode", Mode: "inherit"}, "mode"},
 		"missing mode":        {fleet.RuleSpec{Kind: "mode"}, "mode"},
 		"mode with a pattern": {fleet.RuleSpec{Kind: "mode", Mode: "off", Pattern: "x"}, "pattern"},
@@ -50,7 +50,7 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		"disabled type": {
 			fleet.RuleSpec{Kind: "disable_attack_type", AttackTypes: sqli, Point: fleet.Point{{"post"}}}, "",
 		},
-		"a disabled rule": {
+		"valid disabled rule": {
 			fleet.RuleSpec{Kind: "disable_rule", Rules: []string{"942100", "rule-1"}}, "",
 		},
 		"no disabled rule":            {fleet.RuleSpec{Kind: "disable_rule"}, "rules"},
@@ -60,7 +60,7 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		},
 		"sensitive data by a pattern":             {fleet.RuleSpec{Kind: "sensitive_data", Pattern: `\d{16}`}, ""},
 		"sensitive data without point or pattern": {fleet.RuleSpec{Kind: "sensitive_data"}, "point"},
-		"a header": {
+		"valid header": {
 			fleet.RuleSpec{Kind: "set_response_header", Header: "X-Frame-Options", Value: "DENY"}, "",
 		},
 		"reserved header": {
@@ -72,8 +72,8 @@ func TestValidate_FieldsPerKind(t *testing.T) {
 		"header with a bad name": {
 			fleet.RuleSpec{Kind: "set_response_header", Header: "X A", Value: "b"}, "header",
 		},
-		"a page": {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
-		"a JSON page": {
+		"valid page": {fleet.RuleSpec{Kind: "block_page", Page: page}, ""},
+		"valid JSON page": {
 			fleet.RuleSpec{
 				Kind: "block_page", Page: &fleet.BlockPage{ContentType: "application/json", Body: `{"id":"{{request_id}}"}`},
 			}, "",
@@ -178,15 +178,15 @@ func TestResult_Disabled(t *testing.T) {
 		"type at another point":                     {"/", "sqli", "1", []fleet.Point{query}, false},
 		"covered and uncovered points":              {"/", "sqli", "1", []fleet.Point{json, query}, false},
 		"type at no known point":                    {"/", "sqli", "1", nil, false},
-		"an ID with a matching condition":           {"/blog/x", "rce", "942100", nil, true},
+		"ID with a matching condition":              {"/blog/x", "rce", "942100", nil, true},
 		"ID with a matching condition at any point": {"/blog/x", "rce", "942100", []fleet.Point{path}, true},
-		"id at another point":                       {"/shop/x", "rce", "942100", nil, false},
+		"ID without a matching condition":           {"/shop/x", "rce", "942100", nil, false},
 		"any parameter":                             {"/", "xss", "1", []fleet.Point{query}, true},
 		"duplicate parameter":                       {"/", "xss", "1", []fleet.Point{{{"get", "q"}, {"array", "0"}}}, true},
 		"parameter and the path":                    {"/", "xss", "1", []fleet.Point{query, path}, false},
 	} {
 		if got := s.Evaluate(parse(test.uri, ""), noon).Disabled(test.kind, test.id, test.points); got != test.want {
-			t.Errorf("%s: Disabled = %t, want the opposite", name, got)
+			t.Errorf("%s: Disabled = %t, want %t", name, got, test.want)
 		}
 	}
 	tenantSet := compile(t, fleet.BundleRule{ID: "d1", Spec: spec("x1", nil)}, fleet.BundleRule{
@@ -251,7 +251,7 @@ func TestEvaluate_VirtualPatch(t *testing.T) {
 		{"sqli", fleet.Point{{"get", "p"}}, false},
 	} {
 		if _, _, ok := typed.Patched(test.kind, []fleet.Point{test.point}); ok != test.want {
-			t.Errorf("%s at %v: Patched = %t, want the opposite", test.kind, test.point, ok)
+			t.Errorf("%s at %v: Patched = %t, want %t", test.kind, test.point, ok, test.want)
 		}
 	}
 }

@@ -125,7 +125,7 @@ func TestValidate_Errors(t *testing.T) {
 	}{
 		"pattern that is not RE2": {spec(`(?=a)`, nil), "pattern", "`(?=`"},
 		"unknown point":           {spec("a", fleet.Point{{"body"}}), "point", `"body"`},
-		"an unknown condition": {
+		"unknown condition": {
 			spec("a", nil, fleet.RuleCondition{Type: "equal", Point: "cookie"}), "conditions", "condition 1",
 		},
 		"unknown condition type": {spec("a", nil, fleet.RuleCondition{Type: "like", Point: "host"}), "conditions", `"like"`},

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// transferClients clients write during the transfers. transferSettle is the delay before and after each transfer.
+// transferClients is the number of concurrent writers. transferSettle is the delay before and after each transfer.
 const (
 	transferClients = 8
 	transferSettle  = 300 * time.Millisecond

@@ -25,20 +25,20 @@ type fixture struct {
 	state *state.Store
 }
 
-func (w *fixture) must(bs ...command.Body) {
-	w.t.Helper()
+func (f *fixture) mustPropose(bs ...command.Body) {
+	f.t.Helper()
 	for _, b := range bs {
-		if _, err := w.Propose(w.t.Context(),
+		if _, err := f.Propose(f.t.Context(),
 			command.Header{Time: time.Now(), Actor: fleet.Actor{Name: "op", Party: fleet.Vendor}}, b); err != nil {
-			w.t.Fatalf("%s: %v", b.Type(), err)
+			f.t.Fatalf("%s: %v", b.Type(), err)
 		}
 	}
 }
 
-// gray returns the unexpired addresses on the graylist.
-func (w *fixture) gray() string {
+// graylist returns the unexpired addresses on the graylist.
+func (f *fixture) graylist() string {
 	var list []string
-	for _, e := range w.state.Read().ListEntriesOf("acme") {
+	for _, e := range f.state.Read().ListEntriesOf("acme") {
 		if e.List == fleet.ListGray && !e.Expired(time.Now()) {
 			list = append(list, e.Target)
 		}
@@ -49,20 +49,20 @@ func (w *fixture) gray() string {
 func newFixture(t *testing.T, spec fleet.TriggerSpec) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &fixture{t: t, state: s, Log: fsmtest.NewLog(s)}
+	f := &fixture{t: t, state: s, Log: fsmtest.NewLog(s)}
 	tx := s.Write()
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	tx.Commit()
-	w.must(
+	f.mustPropose(
 		command.TriggerPut{Put: command.Put{Create: true}, ID: "t", Tenant: "acme", Spec: spec},
 		command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListAllow}}},
 	)
-	return w
+	return f
 }
 
 func TestLoop_LimitAndAllowlist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFixture(t, fleet.TriggerSpec{
+		f := newFixture(t, fleet.TriggerSpec{
 			Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600,
 			MaxEntries: 2, Notify: true,
 		})
@@ -77,14 +77,14 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 		var mu sync.Mutex
 		var notified []string
 		l := &triggers.Loop{
-			State: w.state, Proposer: w, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+			State: f.state, Proposer: f, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 			Suspects: func(context.Context, fleet.TenantID, fleet.TriggerSpec, time.Time) ([]fleet.Suspect, error) {
 				mu.Lock()
 				defer mu.Unlock()
 				return suspects, failing
 			},
 			Listed: func(_ fleet.TenantID, a netip.Addr) (fleet.IPList, error) {
-				e, _ := w.state.Read().ListEntry("acme", a.String())
+				e, _ := f.state.Read().ListEntry("acme", a.String())
 				return e.List, nil
 			},
 			Notify: func(_ context.Context, _ fleet.Trigger, s fleet.Suspect) { notified = append(notified, s.Address) },
@@ -93,18 +93,18 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- l.Run(ctx) }()
 		synctest.Wait()
-		if got := w.gray(); got != "192.0.2.2 192.0.2.3" || len(notified) != 2 {
+		if got := f.graylist(); got != "192.0.2.2 192.0.2.3" || len(notified) != 2 {
 			t.Errorf("graylist = %q, notified = %v", got, notified)
 		}
-		e, _ := w.state.Read().ListEntry("acme", "192.0.2.2")
+		e, _ := f.state.Read().ListEntry("acme", "192.0.2.2")
 		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") ||
 			time.Until(e.ExpiresAt) > time.Hour {
 			t.Errorf("entry %+v", e)
 		}
-		index := w.LastIndex()
+		index := f.LastIndex()
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if w.LastIndex() != index || len(notified) != 2 {
+		if f.LastIndex() != index || len(notified) != 2 {
 			t.Error("trigger fired again for listed addresses")
 		}
 		mu.Lock()
@@ -112,7 +112,7 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 		mu.Unlock()
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if got := w.gray(); got != "" {
+		if got := f.graylist(); got != "" {
 			t.Errorf("graylist after expiry = %q, want empty", got)
 		}
 		stop()
@@ -124,10 +124,10 @@ func TestLoop_LimitAndAllowlist(t *testing.T) {
 
 func TestLoop_NotifiesOncePerWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFixture(t, fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 600, Notify: true})
+		f := newFixture(t, fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 600, Notify: true})
 		notified := 0
 		l := &triggers.Loop{
-			State: w.state, Proposer: w, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+			State: f.state, Proposer: f, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 			Suspects: func(context.Context, fleet.TenantID, fleet.TriggerSpec, time.Time) ([]fleet.Suspect, error) {
 				return []fleet.Suspect{{Address: "192.0.2.2", Count: 5}}, nil
 			},

@@ -14,8 +14,8 @@ var (
 	pemHeader = []byte("PRIVATE KEY-----")
 	// jwkStart is the start of the "d" member of a JWK.
 	jwkStart = []byte(`"d`)
-	// derStarts are the base64 prefixes of DER private keys for P-256, P-384, Ed25519, P-521 and RSA.
-	derStarts = []string{"MIG", "MHc", "MC4", "MIH", "MII"}
+	// derPrefixes are the base64 prefixes of DER private keys for P-256, P-384, Ed25519, P-521 and RSA.
+	derPrefixes = []string{"MIG", "MHc", "MC4", "MIH", "MII"}
 	// jwk matches the "d" member, with or without escaped quotes.
 	jwk = regexp.MustCompile(`^"d\\?"\s*:\s*\\?"([A-Za-z0-9_-]{43,700})=*\\?"`)
 	// jwkType matches the "kty" member.
@@ -25,8 +25,8 @@ var (
 // maxRun is the maximum length of a base64-encoded private key.
 const maxRun = 8192
 
-// jwkReach is the maximum distance in bytes between the "d" and "kty" members.
-const jwkReach = 2048
+// maxJWKDistance is the maximum distance in bytes between the "d" and "kty" members.
+const maxJWKDistance = 2048
 
 // findKeys reports everything in b that parses as a private key.
 func (s *Scanner) findKeys(where string, b []byte, found map[Finding]bool) {
@@ -83,7 +83,7 @@ func (s *Scanner) findTextKeys(where string, b []byte, found map[Finding]bool) {
 		if i < 0 {
 			break
 		}
-		if at += i; at+3 < len(b) && slices.Contains(derStarts, string(b[at:at+3])) {
+		if at += i; at+3 < len(b) && slices.Contains(derPrefixes, string(b[at:at+3])) {
 			s.report(where, parseBase64Key(base64Prefix(b[at:])), "DER in base64", found)
 		}
 	}
@@ -94,7 +94,7 @@ func (s *Scanner) findTextKeys(where string, b []byte, found map[Finding]bool) {
 		}
 		at += i
 		m := jwk.FindSubmatch(b[at:min(len(b), at+1024)])
-		if m == nil || !jwkType.Match(b[max(0, at-jwkReach):min(len(b), at+jwkReach)]) {
+		if m == nil || !jwkType.Match(b[max(0, at-maxJWKDistance):min(len(b), at+maxJWKDistance)]) {
 			continue
 		}
 		if d, err := base64.RawURLEncoding.DecodeString(string(m[1])); err == nil && !s.known[string(d)] {

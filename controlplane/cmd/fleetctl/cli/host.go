@@ -48,7 +48,7 @@ func (o *originFlags) parse() (origins []fleet.Origin, regions []fleet.RegionNam
 
 func (a *app) hostAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Add a protected host", Args: exactArgs("NAME"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "add HOST", Short: "Add a protected host", Args: exactArgs("HOST"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Add a protected host and print the two DNS records to create. Traffic is unaffected until you " +
 			"create\nthe second record.",
 		Example: "  fleetctl host add shop.example.com --origin https://203.0.113.10\n  fleetctl host add " +
@@ -179,7 +179,7 @@ func originURLs(h fleet.Host) string {
 
 func (a *app) hostShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a host's status and DNS records", Args: exactArgs("NAME"), Annotations: allowStale(),
+		Use: "show HOST", Short: "Show a host's status and DNS records", Args: exactArgs("HOST"), Annotations: allowStale(),
 		Example:           "  fleetctl host show shop.example.com\n  fleetctl host show shop.example.com --watch",
 		ValidArgsFunction: firstArg(a.completeHosts),
 	}
@@ -313,7 +313,7 @@ func regionNames(rs []fleet.RegionName) string {
 
 func (a *app) hostSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Update a host's settings", Args: exactArgs("NAME"),
+		Use: "set HOST", Short: "Update a host's settings", Args: exactArgs("HOST"),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		Long:              hostSetLong,
 		Example:           hostSetExample,
@@ -382,7 +382,7 @@ func (a *app) hostSet() *cobra.Command {
 
 func (a *app) hostDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a host", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "delete HOST", Short: "Delete a host", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Delete a host. The command fails while the host's DNS points to the edge, unless an operator passes\n" +
 			"--force and --reason.\n\n" +
 			"The certificate and keys are deleted immediately, and the DNS label is never reused. The host stays in\n" +

@@ -76,7 +76,7 @@ func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 	return e
 }
 
-// hostEdits is a list of changes to a host's TLS and forwarding settings.
+// edits is a list of changes to a host's TLS and forwarding settings.
 type edits []func(*fleet.HostTLS, *fleet.Forwarding)
 
 // apply applies the edits to s and adds the changed sections to in.

@@ -81,12 +81,13 @@ func (a *app) integrationAdd() *cobra.Command {
 	return cmd
 }
 
-// showSecret prints the message done. If there is a signing secret, only the secret is written to standard output.
-func (a *app) showSecret(i apiv1.IntegrationCreated, done string) error {
+// showSecret prints message. If there is a signing secret, the message goes to standard error, so that standard output
+// contains only the secret.
+func (a *app) showSecret(i apiv1.IntegrationCreated, message string) error {
 	if i.Secret == "" {
-		return a.printLine("%s", done)
+		return a.printLine("%s", message)
 	}
-	a.notef("%s", done)
+	a.notef("%s", message)
 	a.notef("the receiver verifies signatures with this secret, which is shown only once")
 	return a.printLine("%s", i.Secret)
 }
@@ -254,9 +255,8 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeIntegrations),
-		Long: short +
-			". Once enabled, it receives undelivered events from the last 72 hours.\nUse 'fleetctl integration " +
-			"replay' for older events.",
+		Long: short + ".\n\nWhen an integration is enabled again, it sends the undelivered events of the last 72 hours.\n" +
+			"Use 'fleetctl integration replay' for older events.",
 		RunE: a.withTenant(func(cmd *cobra.Command, s *session, args []string) error {
 			i, err := s.editIntegration(cmd.Context(), fleet.IntegrationID(args[0]), apiv1.IntegrationUpdate{},
 				func(spec *fleet.IntegrationSpec) error {

@@ -19,9 +19,9 @@ import (
 
 func (a *app) releaseKey() *cobra.Command {
 	return commandGroup("key", "Manage release signing keys",
-		"Signers sign releases offline with personal keys. One file, the release list, contains the authorized\n"+
-			"signers and the releases. Every change needs a threshold of signatures. All subcommands except 'online'\n"+
-			"work offline.",
+		"Signers sign releases offline with personal keys. One file of TUF metadata, the release list, contains\n"+
+			"the authorized signers and the releases. Every change needs a threshold of signatures. All subcommands\n"+
+			"except 'online' work offline.",
 		a.releaseKeyNew(), a.releaseKeyOnline(), a.releaseKeyInit(), a.releaseKeyShow(), a.releaseKeySign(),
 		a.releaseKeyRotate(), a.releaseKeyRoot())
 }
@@ -82,10 +82,10 @@ func (f *signersFlags) register(cmd *cobra.Command) {
 
 func expiresFlag(cmd *cobra.Command, d *time.Duration) {
 	cmd.Flags().DurationVar(d, "expires", 365*24*time.Hour,
-		"validity of the release list; it must be re-signed before nodes accept releases after that")
+		"lifetime of the release list; once it expires, nodes accept no new releases until it is signed again")
 }
 
-// roles returns before with the flags that were set applied.
+// roles returns a copy of before, updated from the flags that were set.
 func (f *signersFlags) roles(before release.Roles) (release.Roles, error) {
 	r := before
 	for _, part := range []struct {
@@ -115,8 +115,9 @@ func (a *app) releaseKeyInit() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"),
 		ValidArgsFunction: completeFiles,
-		Long: "Create a release list in a new file and set its signers. It is the nodes' root of trust: install them\n" +
-			"with the output of 'fleetctl release key root'. The file has no secrets and belongs in version control.",
+		Long: "Create a release list in a new file and set its signers. The file has no secrets and belongs in version\n" +
+			"control. Once it is signed, install the output of 'fleetctl release key root' on each node as its\n" +
+			"updates_root_file.",
 		Example: "  fleetctl release key init releases.json --signer $KEY1 --signer $KEY2 --signer $KEY3 --threshold " +
 			"2 --online $ONLINE",
 	}
@@ -151,7 +152,7 @@ func (a *app) releaseKeyRotate() *cobra.Command {
 		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"),
 		ValidArgsFunction: completeFiles,
 		Long: "Replace the signers. List all signers, not only the new ones. Omitted settings are unchanged, so\n" +
-			"without flags the current signers are extended by a year.\n\n" +
+			"without flags the command only renews the list for a year.\n\n" +
 			"The change needs a threshold of both the old and the new signers. After 'fleetctl release publish',\n" +
 			"nodes no longer trust the removed keys.",
 		Example: "  fleetctl release key rotate releases.json --signer $KEY1 --signer $KEY3 --signer $KEY4\n  " +

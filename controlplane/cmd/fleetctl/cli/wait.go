@@ -97,7 +97,7 @@ func (a *app) wait(
 
 func (a *app) hostWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait NAME", Short: "Wait until a host is active", Args: exactArgs("NAME"),
+		Use: "wait HOST", Short: "Wait until a host is active", Args: exactArgs("HOST"),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Wait until a host is active, meaning that it serves HTTPS through the edge with a valid certificate.\n" +
 			"Pending conditions are shown while waiting. Exits 5 on timeout.",
@@ -132,7 +132,7 @@ func hostLine(o fleet.HostObserved) string {
 
 func (a *app) hostCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check NAME", Short: "Check a host's DNS records now", Args: exactArgs("NAME"),
+		Use: "check HOST", Short: "Check a host's DNS records now", Args: exactArgs("HOST"),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Trigger an immediate check of the host's DNS records. The result appears in 'fleetctl host show'.\n" +
 			"With --wait, the command prints the result, or exits 5 on timeout.",

@@ -27,7 +27,7 @@ import (
 func Command(alter func(*edgenode.Options)) *cobra.Command {
 	root := &cobra.Command{
 		Use: "edgenode", Short: "Run the worker of an Edgefleet edge node",
-		Long: "edgenode terminates TLS, inspects requests and forwards them. edgesupervisor starts it and passes it " +
+		Long: "edgenode terminates TLS, inspects requests and forwards them.\nedgesupervisor starts it and passes it " +
 			"the listening sockets.",
 	}
 	var path string

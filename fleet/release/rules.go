@@ -189,13 +189,10 @@ func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
 	return next, nil
 }
 
-// Accept returns t with r recorded as accepted. It returns fleet.ErrDenied if r was never signed or was withdrawn. A
-// new release also requires metadata that has not expired at now. A release that was accepted before does not, so a
-// node can always roll back.
+// Accept returns t with r recorded as accepted. It returns fleet.ErrDenied if r was never signed, was withdrawn, or is
+// listed only by revoked keys. A new release also requires metadata that has not expired at now. A release that was
+// accepted before does not, so a node can always roll back.
 func (t RulesTrust) Accept(r fleet.RulesRelease, now time.Time) (RulesTrust, error) {
-	if slices.Contains(t.Accepted, r) {
-		return t, nil
-	}
 	if t.Targets == nil {
 		return t, fleet.NewError(fleet.ErrDenied, "release", "this node has no trusted release metadata yet")
 	}
@@ -206,6 +203,13 @@ func (t RulesTrust) Accept(r fleet.RulesRelease, now time.Time) (RulesTrust, err
 	targets, err := parseMetadata(metadata.Targets(time.Time{}), "targets.json", t.Targets)
 	if err != nil {
 		return t, err
+	}
+	// Update retains the targets for rollback protection even if a newer root has revoked the keys that signed them.
+	if err := root.VerifyDelegate(metadata.TARGETS, targets); err != nil {
+		return t, rejectionError("targets.json", err)
+	}
+	if slices.Contains(t.Accepted, r) {
+		return t, nil
 	}
 	listed, err := listedRules(targets.Signed)
 	switch {

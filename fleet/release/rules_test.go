@@ -130,6 +130,32 @@ func TestRulesTrust_KeyRevocationIsPermanent(t *testing.T) {
 	}
 }
 
+// The attacker had a threshold of the targets keys, and the node accepted a forged list before the keys were revoked.
+func TestRulesTrust_RejectsTargetsOfRevokedKeys(t *testing.T) {
+	repo := must[release.Repository](t)
+	genuine := signed(t, withRules(t, signedRepository(t), "1.0.0"), 1, 2)
+	forged := signed(t, withRules(t, genuine, "6.6.5"), 1, 2)
+	forged = signed(t, withRules(t, forged, "6.6.6"), 1, 2)
+	trust := must[release.RulesTrust](t)(trusting(t, forged).Accept(rulesRelease("6.6.5"), noon))
+
+	next := roles()
+	next.Targets = publicKeys(4, 5)
+	rotated := signed(t, repo(genuine.Rotate(next, year)), 1, 2, 4, 5) // its version is not above the forged version
+	trust = must[release.RulesTrust](t)(trust.Update(rotated.OfflineMetadata()))
+	for _, version := range []string{"6.6.5", "6.6.6"} {
+		_, err := trust.Accept(rulesRelease(version), noon)
+		assertDenied(t, err, "too few")
+	}
+
+	for _, version := range []string{"1.1.0", "1.2.0"} {
+		rotated = signed(t, withRules(t, rotated, version), 4, 5)
+	}
+	trust = must[release.RulesTrust](t)(trust.Update(rotated.OfflineMetadata()))
+	if _, err := trust.Accept(rulesRelease("1.0.0"), noon); err != nil {
+		t.Errorf("after a newer list: %v", err)
+	}
+}
+
 func TestRulesTrust_Expiry(t *testing.T) {
 	trust := trusting(t, signed(t, withRules(t, signedRepository(t), "1.0.0", "1.1.0"), 1, 2))
 	trust = must[release.RulesTrust](t)(trust.Accept(rulesRelease("1.0.0"), noon))

@@ -96,7 +96,9 @@ func fetchSignedPlan(ctx context.Context, o Options, name string) (p fleet.Patch
 		downloads: newDownloadClient(mtls.ClientTLS(id.Source, id.API, "", nil)),
 	}
 	defer u.downloads.CloseIdleConnections()
-	c := release.Client{Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now}
+	c := release.Client{
+		Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now, Logger: o.Telemetry.Logger,
+	}
 	if err := c.Refresh(ctx); err != nil {
 		return p, "", fmt.Errorf("refresh patch plan metadata: %w", err)
 	}

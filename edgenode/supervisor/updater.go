@@ -65,7 +65,9 @@ func newUpdater(o Options, id *identity.Identity, w *workerManager, members func
 		u.log.Error("updates are disabled", "err", u.noRootErr)
 		return u
 	}
-	u.client = &release.Client{Dir: o.Config.UpdatesDir(), Root: root, Fetch: u.fetchMetadata, Now: time.Now}
+	u.client = &release.Client{
+		Dir: o.Config.UpdatesDir(), Root: root, Fetch: u.fetchMetadata, Now: time.Now, Logger: u.log,
+	}
 	if err := os.MkdirAll(u.client.Dir, 0o700); err != nil { // the directory is needed only for updates, not for serving
 		u.log.Error("failed to create release metadata directory", "err", err)
 	}

@@ -1,11 +1,13 @@
 package release
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -29,6 +31,8 @@ type Client struct {
 	// fleet.ErrNotFound for a missing file and should limit reads to MaxMetadata.
 	Fetch func(ctx context.Context, name string) ([]byte, error)
 	Now   func() time.Time
+	// Logger reports when the trusted metadata is discarded. It defaults to slog.Default().
+	Logger *slog.Logger
 
 	mu sync.Mutex
 }
@@ -289,7 +293,14 @@ func (c *Client) load() (trustedState, error) {
 		return initial, fmt.Errorf("read trusted TUF metadata: %w", err)
 	}
 	var t trustedState
-	if fleet.DecodeStrict(b, &t) != nil || t.InitialRoot != initial.InitialRoot {
+	log := cmp.Or(c.Logger, slog.Default())
+	if err := fleet.DecodeStrict(b, &t); err != nil {
+		log.Error("trusted TUF metadata is corrupt, restarting from the initial root without rollback protection",
+			"file", c.path(), "err", err)
+		return initial, nil
+	}
+	if t.InitialRoot != initial.InitialRoot {
+		log.Warn("initial root has changed, discarding trusted TUF metadata", "file", c.path())
 		return initial, nil
 	}
 	return t, nil

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -175,7 +176,13 @@ func TestClient_Release(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(w.client.Dir, "trusted.json"), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	var log bytes.Buffer
+	w.client.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	w.refresh()
+	w.refresh()
+	if n := strings.Count(log.String(), "without rollback protection"); n != 1 {
+		t.Errorf("the corrupt file was logged %d times, want 1:\n%s", n, &log)
+	}
 }
 
 // The attacker has all online keys and every file that was ever published.

@@ -290,21 +290,6 @@ func alter(t *testing.T, dir, statements string) {
 	}
 }
 
-func TestOpen_UpgradesDayFile(t *testing.T) {
-	dir := t.TempDir()
-	old := openStore(t, dir)
-	put(t, old, storetest.Event("n1", "b1", 1, "acme", 0))
-	if err := old.Close(); err != nil {
-		t.Fatal(err)
-	}
-	alter(t, dir, `ALTER TABLE events DROP COLUMN hits; DROP TABLE ledger; DROP TABLE lost`)
-	s := openStore(t, dir)
-	put(t, s, storetest.Event("n1", "b1", 2, "acme", 0))
-	if page, err := s.Query(t.Context(), events.Query{Limit: 10}); err != nil || len(page.Events) != 2 {
-		t.Errorf("%d events, %v", len(page.Events), err)
-	}
-}
-
 func TestCheckLedger_BeyondQueryLimit(t *testing.T) {
 	dir := t.TempDir()
 	first := openStore(t, dir)

@@ -10,10 +10,10 @@ import (
 
 // ManifestSubject returns the NATS subject for manifests addressed to the node. Members authorize subjects by the
 // node's SPIFFE ID, so a node cannot use another node's subjects.
-func (n NodeID) ManifestSubject() string { return "hd.node." + string(n) }
+func (n NodeID) ManifestSubject() string { return "mf.node." + string(n) }
 
 // ManifestSubject returns the NATS subject for manifests shared by all nodes of the group.
-func (g GroupName) ManifestSubject() string { return "hd.group." + string(g) }
+func (g GroupName) ManifestSubject() string { return "mf.group." + string(g) }
 
 // ReportSubject returns the NATS subject on which the node publishes its Report.
 func (n NodeID) ReportSubject() string { return "st." + string(n) }

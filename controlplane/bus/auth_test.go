@@ -30,7 +30,7 @@ func TestAuth_AllowsNodeSubjects(t *testing.T) {
 		}
 		next(t, sub)
 	}
-	for _, subject := range []string{"hd.node.n1", "hd.group.default", "ack.n1", "_INBOX_n1.abc"} {
+	for _, subject := range []string{"mf.node.n1", "mf.group.default", "ack.n1", "_INBOX_n1.abc"} {
 		sub := subscribe(t, n.Conn, subject)
 		if err := b.Publish(subject, []byte("x")); err != nil {
 			t.Fatal(err)
@@ -46,7 +46,7 @@ func TestAuth_DeniesOtherSubjects(t *testing.T) {
 	all := subscribe(t, b.Conn(), ">")
 	n := w.connect(b, "n1")
 	for _, subject := range []string{
-		"st.n2", "poll.n2", "ev.n2", "hd.node.n1", "hd.node.n2", "hd.group.default", "ack.n1", "ack.n2",
+		"st.n2", "poll.n2", "ev.n2", "mf.node.n1", "mf.node.n2", "mf.group.default", "ack.n1", "ack.n2",
 		"_INBOX_n1.abc", "_INBOX_n2.abc", "_INBOX.abc", "blob", "blob.a.b", "st", "anything",
 		"$JS.API.INFO", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.DELETE.EVENTS", "$JS.API.CONSUMER.CREATE.EVENTS",
 		"$JS.ACK.x", "$JS.FC.x", "$SYS.REQ.SERVER.PING", "$SYS.REQ.USER.INFO", "$KV.x.y",
@@ -58,7 +58,7 @@ func TestAuth_DeniesOtherSubjects(t *testing.T) {
 	}
 	wantNoMessages(t, b.Conn(), all)
 	for _, subject := range []string{
-		">", "*", "*.*", "hd.>", "hd.node.*", "hd.node.n2", "hd.group.second", "hd.group.*", "ack.*", "ack.n2", "st.n1",
+		">", "*", "*.*", "mf.>", "mf.node.*", "mf.node.n2", "mf.group.second", "mf.group.*", "ack.*", "ack.n2", "st.n1",
 		"st.*", "poll.*", "poll.n1", "ev.n1", "ev.>", "blob.*", "blob.00",
 		"_INBOX.>", "_INBOX_n2.>", "_INBOX_n1", "$JS.>", "$SYS.>",
 	} {
@@ -161,8 +161,8 @@ func TestRecheck(t *testing.T) {
 		}
 		return moved.Flush()
 	})
-	manifests := subscribe(t, moved.Conn, "hd.group.second")
-	if err := b.Publish("hd.group.second", []byte("x")); err != nil {
+	manifests := subscribe(t, moved.Conn, "mf.group.second")
+	if err := b.Publish("mf.group.second", []byte("x")); err != nil {
 		t.Fatal(err)
 	}
 	next(t, manifests)

@@ -46,7 +46,7 @@ func TestSetRoutes_FormsCluster(t *testing.T) {
 	// Existing subscriptions and node sessions must survive the restart.
 	memberSub := subscribe(t, bs[0].Conn(), "own")
 	n := w.connect(bs[0], "n1")
-	manifests := subscribe(t, n.Conn, "hd.node.n1")
+	manifests := subscribe(t, n.Conn, "mf.node.n1")
 	form(t, bs, os)
 
 	for i, b := range bs {
@@ -60,7 +60,7 @@ func TestSetRoutes_FormsCluster(t *testing.T) {
 		return err
 	})
 	eventually(t, "a manifest reaches the node through another member", func() error {
-		if err := bs[1].Publish("hd.node.n1", []byte("head")); err != nil {
+		if err := bs[1].Publish("mf.node.n1", []byte("head")); err != nil {
 			return err
 		}
 		_, err := manifests.NextMsg(200 * time.Millisecond)

@@ -267,15 +267,15 @@ func TestServe_RejectsUnsafeReplySubjects(t *testing.T) {
 	victim := w.connect(b, "n2")
 	empty := fleet.BlobSubject(lib.add(nil)) // an empty response is a valid JetStream API request
 	var received []*nats.Subscription
-	for _, s := range []string{"hd.node.n2", "ack.n2", "_INBOX_n2.>"} {
+	for _, s := range []string{"mf.node.n2", "ack.n2", "_INBOX_n2.>"} {
 		received = append(received, subscribe(t, victim.Conn, s))
 	}
-	for _, reply := range []string{"$JS.API.STREAM.DELETE.OTHER", "hd.node.n2", "ack.n2", "other"} {
+	for _, reply := range []string{"$JS.API.STREAM.DELETE.OTHER", "mf.node.n2", "ack.n2", "other"} {
 		if err := n.PublishRequest(empty, reply, []byte(`{}`)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, reply := range []string{"hd.node.n2", "ack.n2", "_INBOX_n2.x", "_INBOX_n11.x", "st.n2"} {
+	for _, reply := range []string{"mf.node.n2", "ack.n2", "_INBOX_n2.x", "_INBOX_n11.x", "st.n2"} {
 		if err := n.PublishRequest("poll.n1", reply, encode(t, fleet.Report{Node: "n1"})); err != nil {
 			t.Fatal(err)
 		}

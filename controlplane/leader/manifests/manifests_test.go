@@ -208,14 +208,14 @@ func TestLoop_AdvancesOncePerChange(t *testing.T) {
 		stop := w.run(w)
 		w.want("no content", 0)
 		w.change(map[slot]string{{"a", "config"}: "1", {"a", "certs"}: "1", {"a", "ruleset"}: "1", {"b", "config"}: "1"})
-		w.want("first manifests share one command", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/1",
-			"hd.group.b, config 1/1")
+		w.want("first manifests share one command", 1, "mf.group.a, certs 1/1, ruleset 1/1, config 1/1",
+			"mf.group.b, config 1/1")
 		w.wake()
 		w.want("no change", 0)
 		w.change(map[slot]string{{"a", "config"}: "2"})
-		w.want("single change", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/2")
+		w.want("single change", 1, "mf.group.a, certs 1/1, ruleset 1/1, config 1/2")
 		w.change(map[slot]string{{"a", "config"}: "1"})
-		w.want("older content gets a higher generation", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/3")
+		w.want("older content gets a higher generation", 1, "mf.group.a, certs 1/1, ruleset 1/1, config 1/3")
 		if h, _ := w.state.Read().Manifest("a", "config"); h.Root != fleet.DigestOf([]byte("1")) ||
 			h.Version.Generation != 3 {
 			t.Errorf("%+v", h)
@@ -242,13 +242,13 @@ func TestLoop_InlinesSmallChanges(t *testing.T) {
 			w.wake()
 		}
 		tree("x1", "x2")
-		w.want("first tree is not inlined", 1, "hd.group.a, config 1/1")
+		w.want("first tree is not inlined", 1, "mf.group.a, config 1/1")
 		tree("x3", "x2")
-		w.want("only changed blobs are inlined", 1, "hd.group.a, config 1/2, x3")
+		w.want("only changed blobs are inlined", 1, "mf.group.a, config 1/2, x3")
 		tree("x"+strings.Repeat("4", 70_000), "x5")
-		w.want("large change is not inlined", 1, "hd.group.a, config 1/3")
+		w.want("large change is not inlined", 1, "mf.group.a, config 1/3")
 		tree("x6", "x5")
-		w.want("small change after a large one", 1, "hd.group.a, config 1/4, x6")
+		w.want("small change after a large one", 1, "mf.group.a, config 1/4, x6")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -273,14 +273,14 @@ func TestLoop_CanaryManifests(t *testing.T) {
 			w.wake()
 		}
 		w.change(map[slot]string{{"a", "config"}: "1", {"a", "ruleset"}: "1"})
-		w.want("initial manifests", 1, "hd.group.a, ruleset 1/1, config 1/1")
+		w.want("initial manifests", 1, "mf.group.a, ruleset 1/1, config 1/1")
 		setCanary(fleet.RolloutCanary, "n1", "2")
-		w.want("canary starts", 1, "hd.node.n1, ruleset 1/2, config 1/1")
+		w.want("canary starts", 1, "mf.node.n1, ruleset 1/2, config 1/1")
 		w.change(map[slot]string{{"a", "ruleset"}: "3"})
-		w.want("group advances and canary stays ahead", 2, "hd.node.n1, ruleset 1/4, config 1/1",
-			"hd.group.a, ruleset 1/3, config 1/1")
+		w.want("group advances and canary stays ahead", 2, "mf.node.n1, ruleset 1/4, config 1/1",
+			"mf.group.a, ruleset 1/3, config 1/1")
 		setCanary(fleet.RolloutStopped, "n1", "3")
-		w.want("stopped change rolls back with a newer generation", 1, "hd.group.a, ruleset 1/5, config 1/1")
+		w.want("stopped change rolls back with a newer generation", 1, "mf.group.a, ruleset 1/5, config 1/1")
 		if h, _ := w.state.Read().Manifest("a", "ruleset"); h.Root != fleet.DigestOf([]byte("3")) || h.Canary != nil {
 			t.Errorf("%+v", h)
 		}
@@ -300,7 +300,7 @@ func TestLoop_NewLeaderRepublishes(t *testing.T) {
 		}
 		w.drain()
 		stop = w.run(w)
-		w.want("new leader", 0, "hd.group.a, config 1/1")
+		w.want("new leader", 0, "mf.group.a, config 1/1")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -318,9 +318,9 @@ func TestLoop_NewIncarnation(t *testing.T) {
 		tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 2}})
 		tx.Commit()
 		w.wake()
-		w.want("same content in a new incarnation", 1, "hd.group.a, config 2/1")
+		w.want("same content in a new incarnation", 1, "mf.group.a, config 2/1")
 		w.change(map[slot]string{{"a", "config"}: "3"})
-		w.want("next change", 1, "hd.group.a, config 2/2")
+		w.want("next change", 1, "mf.group.a, config 2/2")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
@@ -352,7 +352,7 @@ func TestLoop_RetriesPublish(t *testing.T) {
 		w.fail = nil
 		w.mu.Unlock()
 		w.wake()
-		w.want("published on the next wake", 0, "hd.group.a, config 1/1")
+		w.want("published on the next wake", 0, "mf.group.a, config 1/1")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}

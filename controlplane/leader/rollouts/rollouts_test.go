@@ -94,7 +94,7 @@ func newCluster(t *testing.T, size int) *cluster {
 
 // publish delivers an assignment to its node, like the bus.
 func (c *cluster) publish(subject string, data []byte) error {
-	id := fleet.NodeID(strings.TrimPrefix(subject, "hd.node."))
+	id := fleet.NodeID(strings.TrimPrefix(subject, "mf.node."))
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(data, &set); err != nil || set.Assignment == nil {
 		c.t.Errorf("%s: %v", data, err)

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"strings"
 	"sync"
 
 	"github.com/swaggest/swgui"
@@ -74,12 +75,12 @@ func (*pageRecorder) WriteHeader(int)     {}
 // contentSecurityPolicy returns a policy that allows only this origin and the page's own inline scripts and styles.
 func contentSecurityPolicy(page []byte) string {
 	sources := func(element string) string {
-		list := "'self'"
+		list := []string{"'self'"}
 		for _, m := range regexp.MustCompile(`(?s)<`+element+`>(.*?)</`+element+`>`).FindAllSubmatch(page, -1) {
 			sum := sha256.Sum256(m[1])
-			list += " 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
+			list = append(list, "'sha256-"+base64.StdEncoding.EncodeToString(sum[:])+"'")
 		}
-		return list
+		return strings.Join(list, " ")
 	}
 	return "default-src 'none'; script-src " + sources("script") + "; style-src " + sources("style") +
 		"; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"

@@ -116,8 +116,6 @@ type (
 )
 
 // PendingApprovalError is returned when a request requires two-person approval. Nothing has been changed yet.
-//
-//nolint:errname // what the API calls it
 type PendingApprovalError struct{ fleet.Approval }
 
 // Error tells the user how to get the request approved.

@@ -178,8 +178,8 @@ func checkTypes(t *testing.T, doc *document, op operation, method reflect.Type) 
 	t.Helper()
 	if body, ok := op.RequestBody.Content["application/json"]; ok {
 		want, found := propertyNames(doc.resolve(body.Schema)), false
-		for i := range method.NumIn() {
-			found = found || slices.Equal(jsonFields(method.In(i)), want)
+		for in := range method.Ins() {
+			found = found || slices.Equal(jsonFields(in), want)
 		}
 		if !found {
 			t.Errorf("no argument has the fields of the request body of %s: %v", op.OperationID, want)
@@ -208,8 +208,7 @@ func jsonFields(t reflect.Type) []string {
 		return nil
 	}
 	var names []string
-	for i := range t.NumField() {
-		f := t.Field(i)
+	for f := range t.Fields() {
 		switch name, _, _ := strings.Cut(f.Tag.Get("json"), ","); {
 		case name == "" && f.Anonymous:
 			names = append(names, jsonFields(f.Type)...)

@@ -54,7 +54,7 @@ func LookupSeeds(ctx context.Context, entries []string, o Options, service, self
 			addrs = append(addrs, entry)
 			continue
 		}
-		consul, openErr := Open(o)
+		consul, openErr := Open(o) //nolint:contextcheck // Open only registers metrics
 		if openErr != nil {
 			return addrs, openErr
 		}

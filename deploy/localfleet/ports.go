@@ -137,8 +137,8 @@ func sockets(network string) procfs.NetIPSocket {
 		v6, _ := fs.NetUDP6()
 		return procfs.NetIPSocket(append(v4, v6...))
 	}
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6()
+	v4, _ := fs.NetTCP()  //nolint:staticcheck // netlink is faster, which does not matter here
+	v6, _ := fs.NetTCP6() //nolint:staticcheck // as above
 	return procfs.NetIPSocket(append(v4, v6...))
 }
 

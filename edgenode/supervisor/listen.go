@@ -137,8 +137,9 @@ func portHolder(address string) (pid int, binary string) {
 // targets.
 func conflictingSockets(proc procfs.FS, host string, port uint64) []string {
 	const stateListen = 0x0a
-	v4, _ := proc.NetTCP() // a table is missing if its protocol is disabled
-	v6, _ := proc.NetTCP6()
+	// A table is missing if its protocol is disabled.
+	v4, _ := proc.NetTCP()  //nolint:staticcheck // netlink is faster, but this runs only to explain a port conflict
+	v6, _ := proc.NetTCP6() //nolint:staticcheck // as above
 	want := net.ParseIP(host)
 	var out []string
 	for _, s := range slices.Concat(v4, v6) {

@@ -23,8 +23,9 @@ const (
 	TenantOwn
 	// AnyToken admits every valid token. The handler filters the results by tenant.
 	AnyToken
-	// NodesOnly and MembersOnly require a node or member certificate.
+	// NodesOnly requires a node certificate.
 	NodesOnly
+	// MembersOnly requires a member certificate.
 	MembersOnly
 	// Public requires no authentication. Any credentials are in the body.
 	Public

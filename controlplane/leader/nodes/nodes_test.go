@@ -61,7 +61,7 @@ func (c *cluster) Propose(ctx context.Context, h command.Header, b command.Body)
 	c.mu.Lock()
 	c.log = append(c.log, proposal{time.Now(), body})
 	c.mu.Unlock()
-	return c.apply(h, b), nil
+	return c.apply(h, b), nil //nolint:contextcheck // apply uses the context of the test
 }
 
 func (c *cluster) apply(h command.Header, b command.Body) any {

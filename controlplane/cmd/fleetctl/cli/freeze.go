@@ -84,5 +84,5 @@ func (a *app) completeFreezes(cmd *cobra.Command, _ []string, _ string) ([]strin
 	return completeList(cmd, a.clusterSession,
 		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Freeze, error) {
 			return s.ListFreezes(ctx, limit)
-		}, func(v fleet.Freeze) string { return string(v.ID) })
+		}, func(v fleet.Freeze) string { return v.ID })
 }

@@ -137,5 +137,5 @@ func (a *app) completeIncidents(cmd *cobra.Command, _ []string, _ string) ([]str
 	return completeList(cmd, a.clusterSession,
 		func(ctx context.Context, s *session, limit client.Option) ([]fleet.Incident, error) {
 			return s.ListIncidents(ctx, limit)
-		}, func(v fleet.Incident) string { return string(v.ID) })
+		}, func(v fleet.Incident) string { return v.ID })
 }

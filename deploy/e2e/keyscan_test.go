@@ -137,7 +137,7 @@ func (s *secrets) awaitCaptures() {
 	}()
 	eventually(s.t, "messages of every kind were captured", func() bool {
 		_, kinds = s.tap.captured()
-		return !slices.ContainsFunc([]string{"hd", "poll", "blob", "st", "ev", "_INBOX"},
+		return !slices.ContainsFunc([]string{"mf", "poll", "blob", "st", "ev", "_INBOX"},
 			func(k string) bool { return kinds[k] == 0 })
 	})
 	eventually(s.t, "traces and metrics were pushed", func() bool {

@@ -260,7 +260,7 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		return nil, err
 	}
 	if err := n.CheckAccess(); err != nil {
-		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source",
+		a.o.Telemetry.Logger.ErrorContext(ctx, "locked node: identity is in use on two machines", "node", id, "source",
 			c.Source, "request_id", c.RequestID, "reason", n.Lock.Reason)
 		return nil, err
 	}

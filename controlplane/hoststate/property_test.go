@@ -164,8 +164,8 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-// TestPage_MatchesDocs checks docs/messages.md. Regenerate it with go test ./controlplane/hoststate -run TestPage
-// -update.
+//go:generate go test -run ^TestPage_MatchesDocs$ -update .
+
 func TestPage_MatchesDocs(t *testing.T) {
 	const path = "../../docs/messages.md"
 	if *update {

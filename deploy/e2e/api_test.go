@@ -226,7 +226,7 @@ func testRules(t *testing.T, c cluster) {
 			"unknown field of a condition", head + "pattern: x\nconditions:\n  - {type: equal, pint: host, value: x}\n",
 			[]string{":5: ", `unknown field "pint"`},
 		},
-		{"list instead of string", head + "pattern: [x]\n", []string{":3: ", "(pattern)", "not a string"}},
+		{"list instead of string", head + "pattern: [x]\n", []string{":3: ", "(pattern)", "expected a string"}},
 		{
 			"string instead of boolean", head + "pattern: x\nexperimental: soon\n",
 			[]string{":4: ", "(experimental)", "true or false"},

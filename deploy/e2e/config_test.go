@@ -19,11 +19,11 @@ func TestMemberConfig_ErrorNamesLineAndField(t *testing.T) {
 	}{
 		{"an unknown field", "membr: m2", []string{":15: ", `unknown field "membr"`}},
 		{"unknown field of a block", "acme: {folder: https://ca.example}", []string{":15: ", `unknown field "folder"`}},
-		{"list instead of string", "member: [m1]", []string{":2: ", "member: ", "not a string"}},
+		{"list instead of string", "member: [m1]", []string{":2: ", "member: ", "expected a string"}},
 		{"string instead of number", "edge_https_port: many", []string{":15: ", "edge_https_port: ", "whole number"}},
 		{"string instead of block", "acme: letsencrypt", []string{":15: ", "acme: "}},
-		{"invalid duration", "reap_after: soon", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
-		{"a duration without a unit", "reap_after: 5", []string{":15: ", "reap_after: ", "not a duration such as 30s"}},
+		{"invalid duration", "reap_after: soon", []string{":15: ", "reap_after: ", "expected a duration such as 30s"}},
+		{"a duration without a unit", "reap_after: 5", []string{":15: ", "reap_after: ", "expected a duration such as 30s"}},
 		{"duration out of range", "event_retention: -5h", []string{":15: ", "event_retention: ", "24h or more"}},
 		{"invalid log level", "log_level: loud", []string{":13: ", "log_level: ", "debug, info, warn or error"}},
 		{"invalid address", "api_listen: nine", []string{":5: ", "api_listen: ", "use IP:port"}},
@@ -58,10 +58,10 @@ func TestNodeConfig_ErrorNamesLineAndField(t *testing.T) {
 		words      []string
 	}{
 		{"an unknown field", "nod: n2", []string{":9: ", `unknown field "nod"`}},
-		{"list instead of string", "node: [n1]", []string{":2: ", "node: ", "not a string"}},
+		{"list instead of string", "node: [n1]", []string{":2: ", "node: ", "expected a string"}},
 		{"string instead of number", "waf: {paranoia: high}", []string{":9: ", "paranoia: ", "whole number"}},
-		{"invalid duration", "poll_interval: soon", []string{":9: ", "poll_interval: ", "not a duration such as 30s"}},
-		{"a duration without a unit", "drain_timeout: 15", []string{":9: ", "drain_timeout: ", "not a duration such as 30s"}},
+		{"invalid duration", "poll_interval: soon", []string{":9: ", "poll_interval: ", "expected a duration such as 30s"}},
+		{"a duration without a unit", "drain_timeout: 15", []string{":9: ", "drain_timeout: ", "expected a duration such as 30s"}},
 		{"invalid address", "addresses: [here]", []string{":3: ", "addresses: ", `"here"`}},
 		{"member without a port", "control_plane: [cp1]", []string{":7: ", "control_plane: ", "use host:port"}},
 		{"no members", "control_plane:", []string{":1: ", "control_plane: ", "1 to 64"}},

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -187,7 +188,7 @@ func TestDisasterRecovery_NoFailedRequests(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "edgefleet.snapshot")
 	d.ctl("cluster", "snapshot", "save", file)
 	if out := d.ctl("cluster", "snapshot", "inspect", file); !strings.Contains(out, "state hash") ||
-		!strings.Contains(out, "nodes            2") {
+		!regexp.MustCompile(`(?m)^nodes +2$`).MatchString(out) {
 		t.Errorf("inspect output:\n%s", out)
 	}
 

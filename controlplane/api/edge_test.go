@@ -185,7 +185,7 @@ func TestRenew_CloneLocksNode(t *testing.T) {
 	if e := entries[len(entries)-1]; e.Operation != "node_lock" || e.Name != "node/n1" {
 		t.Errorf("%+v", e)
 	}
-	if !strings.Contains(f.members[0].logs.String(), "node locked: identity in use on two machines") {
+	if !strings.Contains(f.members[0].logs.String(), "locked node: identity is in use on two machines") {
 		t.Error("the lock was not logged")
 	}
 	for i := range f.members { // every member rejects both machines

@@ -101,8 +101,11 @@ func (a *app) showExplanation(e apiv1.RuleExplanation, all bool) error {
 		if e.Cause != "" {
 			outcome += " (" + string(e.Cause) + ")"
 		}
-	case e.Outcome == rules.OutcomeReported && len(e.Matches) == 0:
+	case e.Outcome == rules.OutcomeReported && !e.Malicious && len(e.Matches) == 0:
 		outcome = "passed: no detections"
+		if len(e.Found) > 0 {
+			outcome = "passed: below the threshold"
+		}
 	}
 	t.row("host", e.Host)
 	t.row("outcome", outcome)

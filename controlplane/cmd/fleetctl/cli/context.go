@@ -213,12 +213,12 @@ func (a *app) configPath() (string, error) {
 	return filepath.Join(dir, "fleetctl", "config.yaml"), nil
 }
 
-// loadConfig reads the context file. A missing file yields an empty config.
+// loadConfig reads the context file. A missing file or home directory yields an empty config.
 func (a *app) loadConfig() (config, error) {
 	var c config
 	path, err := a.configPath()
 	if err != nil {
-		return c, err
+		return c, nil
 	}
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -127,6 +127,17 @@ func TestQuery_RejectsRepeatedScalar(t *testing.T) {
 	}
 }
 
+// A filter that cannot be decoded must not be dropped, because the response would then include every event.
+func TestQuery_RejectsMalformedEncoding(t *testing.T) {
+	f := open(t, 1)
+	red := f.at(0, f.tenant("red", ""))
+	for _, path := range []string{"events:query?where=path:eq:/100%", "events?host=%zz", "events?type=sqli;host=a"} {
+		if got := red.call("GET", "/v1/tenants/red/"+path, nil).want(422); got.Field != "query" {
+			t.Errorf("%s: got field %q, want query", path, got.Field)
+		}
+	}
+}
+
 func TestEventExport(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")

@@ -41,10 +41,14 @@ func queryKinds(spec *huma.Operation) map[string]queryKind {
 	return kinds
 }
 
-// normalizeQuery rejects repeated scalar parameters and joins repeated list parameters with commas. Without it, huma
-// would read the first value and ignore the others.
+// normalizeQuery rejects malformed queries and repeated scalar parameters, and joins repeated list parameters with
+// commas. Without it, huma would ignore malformed parameters and all values but the first.
 func (op Operation) normalizeQuery(r *http.Request) (*http.Request, error) {
-	q, changed := r.URL.Query(), false
+	q, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return nil, fleet.Invalid("query", "malformed query string (%v): percent-encode each value", err)
+	}
+	changed := false
 	for _, name := range slices.Sorted(maps.Keys(q)) {
 		values := q[name]
 		if len(values) == 1 {
@@ -52,7 +56,7 @@ func (op Operation) normalizeQuery(r *http.Request) (*http.Request, error) {
 		}
 		switch op.query[name] { // huma rejects unknown parameters
 		case queryScalar:
-			return nil, fleet.Invalid("query."+name, "the parameter is given %d times but takes one value", len(values))
+			return nil, fleet.Invalid("query."+name, "%s takes one value but is given %d times", name, len(values))
 		case queryList:
 			q.Set(name, strings.Join(slices.DeleteFunc(values, isEmpty), ","))
 			changed = true

@@ -190,7 +190,7 @@ func (in *AggregateQuery) aggregation() (events.Aggregation, error) {
 	for _, w := range in.Where {
 		parts := strings.SplitN(w, ":", 3)
 		if len(parts) != 3 {
-			return a, fleet.Invalid("where", "%.100q is not field:comparison:value, such as type:eq:sqli", w)
+			return a, fleet.Invalid("where", "%.100q is not field:operator:value, such as type:eq:sqli", w)
 		}
 		if i, ok := sets[parts[0]]; ok && parts[1] == "in" {
 			a.Where[i].Values = append(a.Where[i].Values, parts[2])

@@ -292,7 +292,7 @@ func (a *app) showSystem(t *table, v apiv1.NodeView) {
 		t.row("packages changed", a.age(s.PackagesAt))
 	}
 	if !s.PackageListsUpdatedAt.IsZero() {
-		t.row("last update check", a.age(s.PackageListsUpdatedAt))
+		t.row("OS lists updated", a.age(s.PackageListsUpdatedAt))
 	}
 	for _, u := range []struct {
 		name string

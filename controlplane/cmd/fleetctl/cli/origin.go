@@ -88,7 +88,7 @@ func (a *app) originAdd() *cobra.Command {
 				origins = append(origins, o)
 			}
 			return apiv1.HostUpdate{Origins: &origins}, nil
-		}, func(h apiv1.HostView) error { return a.printLine("host %s now forwards to %s", h.Name, o.URL) })
+		}, func(h apiv1.HostView) error { return a.printLine("origin %s saved for host %s", o.URL, h.Name) })
 	}
 	return cmd
 }

@@ -51,7 +51,7 @@ type Options struct {
 	SupervisorReport func(fleet.NodeID, fleet.SupervisorReport)
 	// OriginOutages returns the origin outages of a host by node, and the nodes that reported recently. It may be nil.
 	OriginOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID)
-	// Uninspected returns the recent requests for a host that got no inspection slot; optional.
+	// Uninspected counts a host's recent requests that overloaded nodes did not inspect. It may be nil.
 	Uninspected func(fleet.Host) fleet.Uninspected
 	// Checks runs the cluster's readiness checks.
 	Checks func(ctx context.Context) []fleet.Check

@@ -106,7 +106,7 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 			return nil, err
 		}
 	}
-	if op.UploadLimit == 0 { // the requester repeats an upload
+	if op.UploadLimit == 0 { // an upload runs when the requester sends it again
 		err = a.executeApproved(ctx, op, ap, c)
 	}
 	if err != nil {
@@ -116,7 +116,8 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 	return &approvalBody{Body: ap}, err
 }
 
-// executeApproved runs the stored request as the requester, who must still be authorized, and records the approver.
+// executeApproved runs the stored request as the requester, who must still be authorized, and records the approver. If
+// the request fails, the failure is stored in the approval instead of being returned.
 func (a *API) executeApproved(ctx context.Context, op server.Operation, ap fleet.Approval, approver server.Caller) error {
 	var failure string
 	requester, ok := a.ActiveToken(ap.Token)

@@ -162,7 +162,7 @@ func (s *certViewer) view(c fleet.Certificate) apiv1.CertificateView {
 	return v
 }
 
-// count returns how many nodes are up for h, and how many of them have acknowledged c.
+// count returns the number of nodes that have acknowledged c (served), out of those that are up and serve h (edges).
 func (s *certViewer) count(h fleet.Host, c fleet.Certificate) (served, edges int) {
 	t, _ := s.state.Tenant(h.Tenant)
 	head, _ := s.state.Manifest(t.Spec.Group, fleet.ManifestCerts)
@@ -180,8 +180,8 @@ func (s *certViewer) count(h fleet.Host, c fleet.Certificate) (served, edges int
 	return served, edges
 }
 
-// published returns the certificate generations in the tenant's bundle under root. The result is empty if the bundle is
-// unavailable, because the manifest just changed or this member has no KEK.
+// published returns the certificate generation of each host in the tenant's bundle under root. The result is empty if
+// the bundle is unavailable, as when the manifest has just changed or this member has no KEK.
 func (s *certViewer) published(t fleet.Tenant, root fleet.Digest) map[fleet.HostName]uint64 {
 	if known, ok := s.certs[t.ID]; ok {
 		return known

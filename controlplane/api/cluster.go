@@ -268,9 +268,9 @@ func (a *API) memberJoin(ctx context.Context, in *Input[apiv1.MemberJoin]) (*Bod
 	}}, nil
 }
 
-// removeStaleVoter removes id from the Raft configuration before a new member joins under it. A removed member keeps
-// its vote if the leader failed midway through the removal. Rejoining with an empty data directory, it would vote
-// without the entries it had acknowledged, which could lose committed data.
+// removeStaleVoter removes id from the Raft configuration before a new member joins under that ID. A removed member
+// keeps its vote if the leader failed midway through the removal. The new member would inherit that vote without the
+// log entries that the old member acknowledged, which could lose committed data.
 func (a *API) removeStaleVoter(ctx context.Context, id fleet.MemberID) error {
 	if _, err := a.o.Consensus.ReadIndex(ctx); err != nil { // a new leader may not have applied the member's join yet
 		return err
@@ -312,7 +312,7 @@ func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Bod
 		return nil, err
 	}
 	known, ok := a.view().Member(m.ID)
-	if !ok { // the error is fatal to the member, so a new leader must catch up first
+	if !ok { // removedError is fatal to the caller, so rule out stale state on a new leader
 		if _, err := a.o.Consensus.ReadIndex(ctx); err != nil {
 			return nil, err
 		}

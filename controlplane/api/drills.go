@@ -123,13 +123,12 @@ func (a *API) drillUpdate(ctx context.Context, in *DrillUpdateInput) (*Body[flee
 }
 
 const (
-	// maxDrillAge limits how long a drill may kill members, so that an abandoned drill cannot be abused.
+	// maxDrillAge limits how long after its start a drill may kill members. It prevents abuse of an abandoned drill.
 	maxDrillAge = 10 * time.Minute
 	// drillWaitTimeout is how long a lagging member waits for a drill to replicate.
 	drillWaitTimeout = 3 * time.Second
 )
 
-// registerCrash registers the operation that kills the receiving member.
 func (a *API) registerCrash() {
 	server.Handle(a.Server, server.Operation{
 		ID: "member-crash", Tag: tagDrills,

@@ -267,7 +267,7 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
 }
 
-// verifyRenewal checks a renewal's proof, the rate limit and the node's status.
+// verifyRenewal checks the limit on authentication failures, the clock skew, the renewal's proof and the node's status.
 func (a *API) verifyRenewal(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, error) {
 	c, now := server.CallerOf(ctx), a.o.Now()
 	if err := a.CheckAuthLimit(c.Source); err != nil {

@@ -153,7 +153,7 @@ func (a *API) registerEventQueries() {
 func (a *API) eventExport(ctx context.Context, in *ExportQuery) (*huma.StreamResponse, error) {
 	first, err := a.o.Events.Query(ctx, in.query())
 	if err != nil {
-		return nil, err // an error status can still be sent
+		return nil, err // the response has not started, so the client still gets an error status
 	}
 	leave, err := a.streams.acquire(in.tenant())
 	if err != nil {

@@ -20,8 +20,8 @@ import (
 
 // streamRegistry tracks open event streams.
 type streamRegistry struct {
-	// heartbeat keeps proxies from closing an idle stream, recheck is the interval of authorization checks, and
-	// stallTimeout is how long a write may block.
+	// heartbeat is the interval of keepalives, which stop proxies from closing an idle stream. recheck is the interval
+	// of authorization checks. stallTimeout is how long a write may block.
 	heartbeat, recheck, stallTimeout time.Duration
 
 	mu   sync.Mutex
@@ -183,7 +183,7 @@ func (s *stream) run(ctx context.Context, from resume) {
 // maxReplayed limits stream.replayed. Only the most recent events can be delivered twice.
 const maxReplayed = 4096
 
-// catchUp sends the stored events after from.
+// catchUp sends the stored events after from. It returns false if the stream must end.
 func (s *stream) catchUp(ctx context.Context, from resume) bool {
 	if kept := s.a.o.Events.RetainedSince(); from.Time.Before(kept) {
 		b, err := json.Marshal(map[string]time.Time{"after": from.Time, "kept_since": kept})

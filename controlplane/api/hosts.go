@@ -76,7 +76,8 @@ type HostRead struct {
 	ReadQuery
 }
 
-// hostOrClaim returns the tenant's host or waiting claim.
+// hostOrClaim returns the tenant's host or claim. waiting reports that it is a claim that is not served, because
+// another tenant claimed an overlapping name first.
 func (a *API) hostOrClaim(p HostPath) (h fleet.Host, waiting bool, err error) {
 	name := fleet.HostName(strings.TrimSuffix(strings.ToLower(p.Host), "."))
 	h, waiting, ok := a.view().TenantHost(p.tenant(), name)
@@ -114,7 +115,8 @@ func (a *API) hostView(h fleet.Host) *Body[apiv1.HostView] {
 	return &Body[apiv1.HostView]{Body: view}
 }
 
-// uninspected returns the host's recent requests that got no inspection slot, or nil if there were none.
+// uninspected counts the host's recent requests that overloaded nodes did not inspect. It returns nil if there were
+// none.
 func (a *API) uninspected(h fleet.Host) *apiv1.UninspectedView {
 	if a.o.Uninspected == nil {
 		return nil
@@ -248,7 +250,7 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 	if h.Deleting() {
 		return &Body[Empty]{}, nil
 	}
-	if !waiting && !a.view().Contested(h) { // otherwise the traffic may be another tenant's, and must not prevent withdrawal
+	if !waiting && !a.view().Contested(h) { // the traffic of a contested name may be another tenant's
 		if err := a.checkDeletable(ctx, h, in.Force); err != nil {
 			return nil, err
 		}
@@ -286,8 +288,8 @@ func (a *API) checkDeletable(ctx context.Context, h fleet.Host, force bool) erro
 	return nil
 }
 
-// putHost commits a host's spec. before lists its current origins. Consul services among them may stay even if Consul
-// is no longer configured.
+// putHost commits a host's spec. before is the list of origins before the change. A Consul service in that list is
+// accepted even if Consul is no longer configured.
 func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.HostPut) (fleet.Host, error) {
 	if err := put.Spec.CheckCAs(); err != nil {
 		return fleet.Host{}, err

@@ -164,8 +164,9 @@ func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[apiv1.List
 	return &Body[apiv1.ListCheckResult]{Body: out}, err
 }
 
-// LookupAddress returns the IP list that applies to addr and the matching entries and feeds. It scans them all, because
-// the nodes' lookup table does not record what matched. Location entries match only if place is set.
+// LookupAddress returns the IP list that applies to addr, with the matching entries and feeds. It scans every entry and
+// feed, because the lookup table that nodes use does not record what matched. Location entries match only if place is
+// set.
 func LookupAddress(
 	v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time,
 ) (apiv1.ListCheckResult, error) {

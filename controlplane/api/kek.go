@@ -72,7 +72,7 @@ func (a *API) kekStatus(ctx context.Context) apiv1.KEKStatus {
 	return s
 }
 
-// describeMissingKeys returns a message listing the used keys that a member lacks, or "".
+// describeMissingKeys returns a message that lists the keys in used that are not in has, or "" if there are none.
 func describeMissingKeys(has, used []string) string {
 	missing := slices.DeleteFunc(slices.Clone(used), func(name string) bool { return slices.Contains(has, name) })
 	if len(missing) == 0 {
@@ -123,7 +123,8 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[apiv1.KEKStatus
 	return &Body[apiv1.KEKStatus]{Body: a.kekStatus(ctx)}, nil
 }
 
-// checkMembersHaveKey returns all member IDs, or an error unless every member with a KEK has the named key.
+// checkMembersHaveKey returns the IDs of all members. It fails if a member is unreachable or lacks the named key.
+// Members without any KEK are exempt.
 func checkMembersHaveKey(s apiv1.KEKStatus, name string) ([]fleet.MemberID, error) {
 	var all []fleet.MemberID
 	var without, unreachable []string

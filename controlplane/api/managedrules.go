@@ -59,8 +59,8 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[apiv1.Page[api
 	return &Body[apiv1.Page[apiv1.ManagedRelease]]{Body: apiv1.Page[apiv1.ManagedRelease]{Items: list}}, nil
 }
 
-// checkNewRules validates the managed rules that next adds to the published record. Their files must have been uploaded
-// to some member.
+// checkNewRules validates the deployable managed rules releases that are new or changed in next. Their files must have
+// been uploaded to some member.
 func (a *API) checkNewRules(ctx context.Context, published, next release.Published) error {
 	for _, r := range next.Rules {
 		if old, _ := published.RulesRelease(r.Version); old.RulesRelease == r.RulesRelease ||

@@ -37,7 +37,7 @@ func (a *API) registerMasks() {
 	}, a.endpointList)
 }
 
-// masks returns the default masks plus the tenant's masking rules and, if not nil, extra.
+// masks compiles the default masks, the tenant's masking rules and the optional extra rule.
 func (a *API) masks(tenant fleet.TenantID, extra *fleet.RuleSpec) (*mask.Set, error) {
 	var bundle []fleet.BundleRule
 	for _, r := range a.view().RulesOf(tenant) {

@@ -264,7 +264,8 @@ func (a *API) groupRekey(ctx context.Context, in *GroupRekeyInput) (*Body[fleet.
 	return &Body[fleet.GroupEpoch]{Body: e}, err
 }
 
-// authorizeGroup checks the caller's duty against the group's deployment form, which determines who manages its nodes.
+// authorizeGroup checks that the caller's party has the duty under the group's deployment form. To a tenant, a group
+// that it does not own is reported as not found.
 func (a *API) authorizeGroup(ctx context.Context, duty fleet.DutyID, name fleet.GroupName) error {
 	g, ok := a.view().Group(name)
 	t := server.CallerOf(ctx).Token

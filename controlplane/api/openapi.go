@@ -22,8 +22,8 @@ import (
 //go:embed descriptions.json
 var descriptions []byte
 
-// OpenAPI returns the public OpenAPI document as JSON. It omits the operations of nodes and members, and is committed
-// as docs/openapi.json.
+// OpenAPI returns the public OpenAPI document as JSON. The document omits the operations of nodes and members. A copy
+// is committed as docs/openapi.json.
 func OpenAPI() ([]byte, error) {
 	var text map[string]string
 	if err := json.Unmarshal(descriptions, &text); err != nil {

@@ -169,7 +169,8 @@ func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Bod
 	if err := a.checkNewRules(ctx, p, next); err != nil {
 		return nil, err
 	}
-	if current, _ := a.view().NodeReleases(); current.Revision != p.Revision { // changed during the slow validation
+	// another write was committed during the slow validation
+	if current, _ := a.view().NodeReleases(); current.Revision != p.Revision {
 		p = current
 		if next, err = p.Next(in.Body, online, a.o.Now(), in.Reset); err != nil {
 			return nil, err

@@ -78,8 +78,9 @@ func (a *API) settleLocal(ctx context.Context, in *Input[apiv1.Settle]) (*Body[E
 	}
 }
 
-// settle waits until every reachable member has applied index, after which none accepts the tokens revoked up to it. An
-// unconfirmed member may still accept them for stale reads until it regains contact with the leader.
+// settle waits until every reachable member has applied index. A member that confirms no longer accepts the tokens that
+// were revoked up to index. An unconfirmed member may accept them for stale reads until it regains contact with the
+// leader.
 func (a *API) settle(ctx context.Context, index uint64) apiv1.Settled {
 	a.SweepSessions()
 	ctx, cancel := context.WithTimeout(ctx, a.settleTimeout)
@@ -143,7 +144,7 @@ type tokenUsage struct {
 	seen map[fleet.TokenID]time.Time
 }
 
-// maxUses limits the tokens per report.
+// maxUses limits the tokens that are buffered and reported per flush.
 const maxUses = 10_000
 
 // usageResolution is the precision of a token's last-use time.

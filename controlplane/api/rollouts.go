@@ -208,7 +208,7 @@ func (a *API) plan(ctx context.Context, q apiv1.RolloutRequest, upgrade apiv1.No
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
-	// findings are overridden or block the start, so they never cause a wait
+	// Open findings never make a rollout wait: they either block the start or are ignored.
 	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned")
 	s := rollout.NewSnapshot(v, next, a.releaseDigest)
 	p.WaitingFor, p.RollbackTo = s.BlockedReason(a.o.Now()), s.Stable.Version
@@ -222,8 +222,8 @@ func (a *API) plan(ctx context.Context, q apiv1.RolloutRequest, upgrade apiv1.No
 	return p, nil
 }
 
-// resolveRelease points q at the requested managed rules release, binary release or patch plan. Patch plans do not
-// apply to customer-managed nodes.
+// resolveRelease looks up the requested managed rules release, binary release or patch plan, and sets it in q. Patch
+// plans do not apply to customer-managed nodes.
 func resolveRelease(v *state.View, requested apiv1.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
 	name := requested.Release
 	if requested.Ruleset {
@@ -365,7 +365,6 @@ func (a *API) freezeDelete(ctx context.Context, in *IDPath) (*Body[Empty], error
 	return &Body[Empty]{}, err
 }
 
-// catalog returns the current release catalog.
 func (a *API) catalog() fleet.Catalog {
 	p, _ := a.view().NodeReleases()
 	return fleet.Catalog{Listed: p.Releases(), Available: p.Available, Findings: a.view().ReleaseFindings(), Plans: p.Plans()}
@@ -377,7 +376,7 @@ func (a *API) ownsGroup(t fleet.Token, name fleet.GroupName) bool {
 	return g.Owner != "" && g.Owner == t.Tenant
 }
 
-// nodeUpgrade starts a rollout to exactly the nodes that their owner lists.
+// nodeUpgrade starts a rollout to the listed nodes, on behalf of the tenant that owns them.
 func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
 	q, t := in.Body, server.CallerOf(ctx).Token
 	var group fleet.GroupName
@@ -417,7 +416,7 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[apiv1.NodeUpgrade]) (*B
 	if err != nil {
 		return nil, err
 	}
-	if len(p.Skipped) > 0 && !q.Ruleset { // an unavailable node gets the rules later with its group
+	if len(p.Skipped) > 0 && !q.Ruleset { // a skipped node gets managed rules later, with its group
 		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s cannot take release %s: %s", p.Skipped[0].Node,
 			q.Release, p.Skipped[0].Reason)
 	}
@@ -489,8 +488,8 @@ func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[flee
 	return &Body[fleet.NodeRollout]{Body: r}, err
 }
 
-// authorizeAllGroups requires permission to operate every group that has nodes, because kill switches apply to all of
-// them.
+// authorizeAllGroups checks that the caller may operate every group that has nodes, because a kill switch applies to
+// all groups.
 func (a *API) authorizeAllGroups(ctx context.Context) error {
 	v := a.view()
 	for _, g := range v.Groups() {
@@ -516,7 +515,7 @@ func (a *API) switches(t fleet.TenantID) []fleet.BundleSwitch {
 	return out
 }
 
-// isEmergency reports whether the rollout would reach all nodes within minutes.
+// isEmergency reports whether the request starts an emergency rollout, which reaches all nodes within minutes.
 func isEmergency(in *Input[apiv1.RolloutStart]) bool { return in.Body.Emergency }
 
 // skipsWaves reports whether the action promotes a vendor's rollout past more than its current wave.

@@ -129,8 +129,8 @@ func (a *API) ruleCreate(ctx context.Context, in *RuleCreateInput) (*Body[fleet.
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
-// validateRule compiles the rule alone, so that errors name its fields, and then together with the tenant's other
-// rules, as nodes do.
+// validateRule compiles the rule twice. It compiles the rule alone, so that errors name the rule's fields. It then
+// compiles the rule with the tenant's other rules, as nodes do.
 func (a *API) validateRule(tenant fleet.TenantID, id fleet.RuleID, spec fleet.RuleSpec) error {
 	if err := rules.Validate(spec); err != nil {
 		return err
@@ -144,7 +144,7 @@ func (a *API) validateRule(tenant fleet.TenantID, id fleet.RuleID, spec fleet.Ru
 			bundle = append(bundle, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
 		}
 	}
-	slices.Reverse(bundle) // put the new rule last, so that limit errors name it
+	slices.Reverse(bundle) // put the new rule last, so that an exceeded limit is attributed to it
 	_, err := rules.Admit(bundle)
 	return err
 }

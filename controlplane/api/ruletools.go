@@ -359,7 +359,7 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[apiv1.Rule
 	}
 	out.Partial, err = a.visitRecentEvents(ctx, t.ID, func(e fleet.Event) {
 		facts.Events = append(facts.Events, e)
-		if _, known := facts.Endpoints[e.Host]; !known { // served by a wildcard host
+		if _, known := facts.Endpoints[e.Host]; !known { // the name may be served by a wildcard host
 			facts.Endpoints[e.Host] = nil
 			if h, err := a.servingHost(t.ID, e.Host); err == nil {
 				facts.Endpoints[e.Host] = facts.Endpoints[h.Name]
@@ -375,7 +375,8 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[apiv1.Rule
 	return &Body[apiv1.RuleSuggestions]{Body: out}, err
 }
 
-// visitRecentEvents visits the newest events of the last week. partial reports that it stopped at the limit.
+// visitRecentEvents visits the events of the last week, newest first. partial reports that it stopped after
+// impactEvents events and more remain.
 func (a *API) visitRecentEvents(
 	ctx context.Context, tenant fleet.TenantID, visit func(fleet.Event),
 ) (partial bool, err error) {

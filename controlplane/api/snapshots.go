@@ -141,8 +141,8 @@ func (a *API) verifyStatement(text string) (fleet.SignedIncarnation, error) {
 	return s, err
 }
 
-// restoreBody validates the whole snapshot before proposing any of it. The final restore command uses the approved
-// context, which may carry an approval.
+// restoreBody validates the whole snapshot before proposing any of it. Only the final restore command uses the approved
+// context, because an approval covers a single command.
 func (a *API) restoreBody(
 	ctx, approved context.Context, body io.Reader, digest []byte, s fleet.SignedIncarnation,
 ) (fleet.IncarnationRecord, error) {

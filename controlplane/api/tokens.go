@@ -172,8 +172,9 @@ func (a *API) tokenRotate(ctx context.Context, in *Input[apiv1.TokenRotate]) (*B
 	return a.issueToken(ctx, command.TokenIssue{Replaces: old.ID, IntroducedBy: a.introducer(old)}, t)
 }
 
-// introducer returns the creator of a user's first token while two-person approval is on. It is recorded so that one
-// person cannot act as two.
+// introducer returns the user who created first, if that is a user's first token and two-person approval is on. The
+// creator has seen the token and could have rotated it. Recording the creator prevents one person from acting as both
+// requester and approver.
 func (a *API) introducer(first fleet.Token) fleet.UserID {
 	v := a.view()
 	if u, _ := v.User(first.Owner); first.Owner == "" || first.IsPersonal() || u.Activated || !v.Access().TwoPersonApproval {

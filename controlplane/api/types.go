@@ -46,7 +46,7 @@ type Body[T any] struct {
 	Body     T
 }
 
-// SetETag sets the ETag from the body's revision.
+// SetETag sets the ETag from the body's revision, if it has one.
 func (b *Body[T]) SetETag() {
 	if o, ok := any(b.Body).(server.Revisioned); ok && o.AtRevision() > 0 {
 		b.ETag = server.ETag(o.AtRevision())

@@ -426,7 +426,7 @@ func (a *API) roleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], e
 	return a.deleteRole(ctx, in.ID, in.tenant())
 }
 
-// roles returns all roles of a scope. There are too few to paginate.
+// roles returns the roles of a tenant, or the operator roles if tenant is empty. There are too few to paginate.
 func (a *API) roles(tenant fleet.TenantID) *rolePage {
 	out := apiv1.Page[apiv1.Role]{}
 	for _, name := range fleet.BuiltinRoles() {

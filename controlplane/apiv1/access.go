@@ -35,7 +35,7 @@ type (
 	Settled struct {
 		// Confirmed is the list of members that have applied the change.
 		Confirmed []fleet.MemberID `json:"confirmed"`
-		// Unconfirmed is the list of members that did not respond in time. They reject the token as soon as they regain
+		// Unconfirmed is the list of members that did not respond in time. They apply the change as soon as they regain
 		// contact with the leader.
 		Unconfirmed []fleet.MemberID `json:"unconfirmed"`
 	}

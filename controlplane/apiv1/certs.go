@@ -47,7 +47,7 @@ type (
 	CABudget struct {
 		// Directory is the CA's ACME directory URL.
 		Directory string `json:"directory"`
-		// State is the CA's status: available, rate-limited or unreachable.
+		// State is the CA's status: ok, limited (by a rate limit) or unavailable.
 		State string `json:"state" enum:"ok,limited,unavailable"`
 		// Since is the time at which the CA became unreachable.
 		Since time.Time `json:"since,omitzero"`

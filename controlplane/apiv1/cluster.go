@@ -85,7 +85,7 @@ type (
 		LastContactMS *int64 `json:"last_contact_ms,omitempty"`
 		// KEKs is the list of loaded key-encryption key names, newest last.
 		KEKs []string `json:"keks,omitempty"`
-		// Sandbox reports whether the member can confine the edgenode binaries that it runs.
+		// Sandbox is the result of checking whether the member can confine the edgenode binaries that it runs.
 		Sandbox fleet.Check `json:"sandbox,omitzero"`
 	}
 
@@ -205,8 +205,8 @@ type (
 		Drill string `json:"drill" maxLength:"63" doc:"ID of a running drill that targets the member."`
 		Check bool   `json:"check,omitempty" doc:"Validate the request without killing the member."`
 	}
-	// DrillUpdate is the request to write a drill's marker or result. It is conditional on the previous write, so it
-	// fails if that write was lost.
+	// DrillUpdate is the request to write a drill's marker or result. It is conditional on the revision of the previous
+	// write, so it fails if the cluster lost that write.
 	DrillUpdate struct {
 		// Drill is the updated drill.
 		Drill fleet.Drill `json:"drill"`

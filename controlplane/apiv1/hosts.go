@@ -46,7 +46,7 @@ type (
 		Services []fleet.ResolvedOrigin `json:"services,omitempty"`
 		// Change is the rollout status of the latest change, until every node has applied it.
 		Change *fleet.ChangeStatus `json:"change,omitempty"`
-		// Uninspected is a summary of requests that got no inspection slot in the last 24 hours, if any.
+		// Uninspected is a summary of the requests that overloaded nodes did not inspect in the last 24 hours, if any.
 		Uninspected *UninspectedView `json:"uninspected,omitempty"`
 	}
 
@@ -69,7 +69,7 @@ type (
 		fleet.Origin
 		// Certificate is the client certificate that nodes present to the origin, if any.
 		Certificate *fleet.OriginCert `json:"client_certificate,omitempty"`
-		// Outages is the list of nodes that consider the origin, or an instance of its service, unhealthy.
+		// Outages is the list of failures of the origin, or of instances of its service, as reported by each node.
 		Outages []OriginOutage `json:"outages,omitempty"`
 	}
 	// OriginOutage is an origin server that a node has taken out of rotation.
@@ -87,8 +87,8 @@ type (
 		Host fleet.HostName `json:"host"`
 		// Origins is the list of origins.
 		Origins []OriginView `json:"origins"`
-		// Nodes is the list of recently reporting nodes that may serve the host. An origin is healthy on each of them
-		// that lists no outage.
+		// Nodes is the list of recently reporting nodes that may serve the host. A node considers an origin healthy
+		// unless it appears in that origin's outages.
 		Nodes []fleet.NodeID `json:"nodes"`
 	}
 )
@@ -99,7 +99,7 @@ type OriginCertDelete struct {
 }
 
 type (
-	// RegionStatus is a region and its node counts. A region exists while it has nodes or stored settings.
+	// RegionStatus is a region and its node counts. A region is listed while it has nodes or is withdrawn.
 	RegionStatus struct {
 		fleet.Region
 		// Nodes is the number of nodes in the region, excluding revoked nodes.

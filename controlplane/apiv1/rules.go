@@ -243,8 +243,8 @@ type (
 		Root fleet.Digest `json:"root"`
 		// Committed is the time at which the leader committed the version.
 		Committed time.Time `json:"committed"`
-		// Pending reports whether a newer version is being built or is in canary. No node counts as live until that
-		// completes.
+		// Pending reports whether a newer version is being built or tested on a canary. No node counts as live while a
+		// version is pending.
 		Pending bool `json:"pending,omitempty"`
 		// Live is the number of nodes that are up and run the version.
 		Live int `json:"live"`
@@ -266,7 +266,7 @@ type (
 		Node fleet.NodeID `json:"node"`
 		// State is the node's state.
 		State fleet.NodeState `json:"state"`
-		// Reason is the node's error if it rejected the version.
+		// Reason is why the node does not run the version, such as a pending canary or the node's error.
 		Reason string `json:"reason,omitempty"`
 	}
 )

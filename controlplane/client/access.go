@@ -22,7 +22,7 @@ func scopePath(scope fleet.TenantID) string {
 
 // IdleFilter selects users or tokens. Zero fields are ignored.
 type IdleFilter struct {
-	// Idle selects those that have been unused for this duration.
+	// Idle selects the users or tokens that have been unused for this duration.
 	Idle time.Duration `query:"idle"`
 }
 
@@ -82,7 +82,7 @@ func (c *Client) UpdateUser(
 		in, opts, cond))
 }
 
-// DisableUser disables a user and revokes the user's tokens on every member.
+// DisableUser disables a user. The user's tokens stop working on every member.
 func (c *Client) DisableUser(
 	ctx context.Context, scope fleet.TenantID, name string, opts ...Option,
 ) (apiv1.UserRevoked, error) {

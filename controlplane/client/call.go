@@ -25,7 +25,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	return decode[T](r, raw)
 }
 
-// exec sends r, whose response has no content.
+// exec sends r without decoding the response.
 func (c *Client) exec(ctx context.Context, r request) error {
 	raw, err := c.do(ctx, r)
 	if err == nil && r.onResponse != nil {
@@ -34,7 +34,7 @@ func (c *Client) exec(ctx context.Context, r request) error {
 	return err
 }
 
-// decode decodes a response to r.
+// decode passes the raw response to r.onResponse, if set, and decodes it.
 func decode[T any](r request, raw []byte) (T, error) {
 	if r.onResponse != nil {
 		r.onResponse(raw)

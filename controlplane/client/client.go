@@ -65,7 +65,7 @@ type Options struct {
 type ReadOptions struct {
 	// Stale lets any member respond from its local state, even without a leader.
 	Stale bool
-	// MaxAge fails a stale read if the member's last contact with the leader is older. Zero means no limit.
+	// MaxAge fails a stale read if the member has had no contact with the leader for this long. Zero means no limit.
 	MaxAge time.Duration
 	// OnFreshness, if set, is called with the freshness of each read response.
 	OnFreshness func(Freshness)
@@ -137,7 +137,7 @@ func New(o Options) (*Client, error) {
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Do sends a request that has no typed method, such as a deliberately invalid one. It sends in as JSON and decodes the
+// Do sends an arbitrary request, for cases that no typed method covers. It encodes the value in as JSON and decodes the
 // response into out. Either may be nil.
 func (c *Client) Do(ctx context.Context, method, path string, query url.Values, in, out any, opts ...Option) error {
 	raw, err := c.Raw(ctx, method, path, query, in, opts...)
@@ -263,7 +263,7 @@ func unreachableError(ctx context.Context, addrs []string, err error) error {
 	var unknown x509.UnknownAuthorityError
 	var wrapped *url.Error
 	if errors.As(err, &wrapped) {
-		err = wrapped.Err // the message already includes the URL
+		err = wrapped.Err // drop the URL, because the messages below name the addresses
 	}
 	switch {
 	case errors.Is(err, fleet.ErrDenied): // a CA pin mismatch already carries its own advice

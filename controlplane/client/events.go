@@ -167,8 +167,7 @@ func (c *Client) GetAuditKey(ctx context.Context, opts ...Option) (apiv1.AuditKe
 
 // FollowEvents calls fn with each new attack event of a tenant until ctx is done or fn returns an error. It reconnects
 // across members and deduplicates events. If onError is not nil, it is called for each disconnect and each gap that a
-// member reports. Events that reach the members during a disconnect, more than [Overlap] after their timestamp, are
-// missed.
+// member reports. An event can be missed if it reaches the members during a disconnect and is more than [Overlap] late.
 func (c *Client) FollowEvents(
 	ctx context.Context, tenant fleet.TenantID, onError func(error), fn func(fleet.Event) error, opts ...Option,
 ) error {

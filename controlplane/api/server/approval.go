@@ -20,7 +20,8 @@ type ApprovalRule func(in any) bool
 // Always is the ApprovalRule that applies to every request.
 func Always(any) bool { return true }
 
-// When returns the ApprovalRule for a handler whose input is I. Any other input needs approval.
+// When returns an ApprovalRule that calls applies with the handler's input. An input that is not an *I always needs
+// approval.
 func When[I any](applies func(*I) bool) ApprovalRule {
 	return func(in any) bool {
 		i, ok := in.(*I)
@@ -37,8 +38,8 @@ func (h pendingApprovalError) Error() string { return "approval " + string(h.ID)
 // GetStatus implements huma.StatusError.
 func (pendingApprovalError) GetStatus() int { return http.StatusAccepted }
 
-// requireApproval stores a request that needs two-person approval and returns a pendingApprovalError. If it returns no
-// error, the request proceeds with the returned context.
+// requireApproval stores a request that needs two-person approval and returns a pendingApprovalError. If the request
+// needs no approval or already has it, the handler must run with the returned context.
 func (s *Server) requireApproval(ctx context.Context, op Operation, in any) (context.Context, error) {
 	c := CallerOf(ctx)
 	if op.Approval == nil || c.Approval != "" || !s.view().Access().TwoPersonApproval || !op.Approval(in) {
@@ -149,8 +150,8 @@ func uploadDigest(r *http.Request) (string, error) {
 // uploadApprovalKey is the context key of the approval that admitted an upload.
 type uploadApprovalKey struct{}
 
-// WithUploadApproval returns the context for the command that executes an approved upload. The state machine checks
-// that the approval is still valid.
+// WithUploadApproval returns the context for the command that applies an approved upload. The state machine checks that
+// the approval is still valid.
 func WithUploadApproval(ctx context.Context) context.Context {
 	ap, ok := ctx.Value(uploadApprovalKey{}).(fleet.Approval)
 	if !ok {

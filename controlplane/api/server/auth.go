@@ -191,8 +191,9 @@ func signedBy(chains [][]*x509.Certificate, ca string) bool {
 	return false
 }
 
-// authenticate verifies the bearer token in header. All failures have the same message and timing. A follower forwards
-// them to the leader, which may know a newer token.
+// authenticate verifies the bearer token in header. All invalid tokens get the same message and timing. A well-formed
+// token that is rejected sets c.unknown, so that a follower forwards the request to the leader, which may have newer
+// state.
 func (s *Server) authenticate(c *Caller, header string) error {
 	now := s.o.Now()
 	if err := s.authLimiter.check(c.Source, now); err != nil {
@@ -226,7 +227,7 @@ func (s *Server) CheckAuthLimit(source string) error { return s.authLimiter.chec
 
 // CountAuthFailure records that a public operation rejected the credentials from a source address.
 func (s *Server) CountAuthFailure(source string) {
-	_ = s.authLimiter.recordFailure(source, "", s.o.Now()) // fails only for an API token
+	_ = s.authLimiter.recordFailure(source, "", s.o.Now()) // never fails without a token ID
 }
 
 // SecretMatches compares a secret with a stored hash in constant time, even if the hash is missing.

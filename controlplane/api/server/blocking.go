@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// defaultWait and maxWait limit a blocking query. Up to 1/16 is added as jitter.
+	// defaultWait and maxWait are the default and maximum wait of a blocking query. Up to 1/16 of the wait is added as
+	// jitter.
 	defaultWait = time.Minute
 	maxWait     = 5 * time.Minute
 	// minRecheckInterval is the minimum time between two evaluations of a blocking query.
@@ -193,7 +194,7 @@ func (s *Server) serveRead(w http.ResponseWriter, r *http.Request, op Operation,
 			return nil
 		}
 		pause := time.NewTimer(minRecheckInterval)
-		_ = ws.WatchCtx(ctx) // the next iteration checks why it returned
+		_ = ws.WatchCtx(ctx) // the next iteration handles a timeout or shutdown
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
@@ -209,7 +210,7 @@ func (s *Server) waitIfBehind(ctx context.Context, index uint64) bool {
 	if s.view().Index() >= index {
 		return false
 	}
-	_ = ws.WatchCtx(ctx) // the caller checks why it returned
+	_ = ws.WatchCtx(ctx) // serveRead handles a timeout or shutdown
 	return true
 }
 

@@ -25,7 +25,7 @@ func (s *Server) prepareLocalRead(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return err
 	}
-	index := s.view().Index() // a lower bound for the response, read before the age
+	index := s.view().Index() // read first, so that the response reflects at least this index
 	age, known := s.leaderContactAge()
 	switch {
 	case limit == 0 || known && age <= limit:

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/retry"
 )
 
-// leaderFirstTimeout is how long a follower waits for the leader before it serves a poll locally.
+// leaderFirstTimeout is how long a follower waits for the leader before it serves a RouteLeaderFirst request locally.
 const leaderFirstTimeout = 3 * time.Second
 
 // errLeaderFailed reports a 5xx response from the leader.
@@ -25,7 +25,8 @@ var errLeaderFailed = errors.New("the leader returned a server error")
 // errLeaderMoved reports that the target member is no longer the leader and took no action.
 var errLeaderMoved = errors.New("the member is not the leader")
 
-// forward proxies r to the leader. The body must be buffered so that it can be replayed.
+// forward proxies r to the leader. If that fails, a RouteLeaderFirst request is served locally. The body must be
+// buffered so that it can be replayed.
 func (s *Server) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID, c Caller, op Operation) error {
 	m, ok := s.view().Member(to)
 	switch {
@@ -149,7 +150,8 @@ func (s *Server) serveOnLeader(w http.ResponseWriter, r *http.Request, c *Caller
 	}
 }
 
-// tryLeader makes a single attempt. fleet.ErrNotLeader means that nothing was proposed or written.
+// tryLeader makes one attempt to serve r on the leader. fleet.ErrNotLeader means that nothing was proposed and no
+// response was written.
 func (s *Server) tryLeader(w http.ResponseWriter, r *http.Request, c *Caller, op Operation) error {
 	leader, self := s.Leader(r.Context(), !c.forwarded)
 	r = r.WithContext(context.WithValue(r.Context(), callerKey{}, *c))
@@ -248,12 +250,13 @@ type attempt struct {
 	http.ResponseWriter
 	header  http.Header
 	started bool
-	// proposed reports that the log may contain the request. retry reports that it certainly does not and that another
-	// member is the leader.
+	// proposed reports that the Raft log may contain the request's command. retry reports that nothing was proposed and
+	// that the request must be retried on the new leader.
 	proposed, retry bool
 }
 
-// errCallerJustKnown reports that the caller's credentials replicated while the request was in flight.
+// errCallerJustKnown reports that the caller's credentials reached this member only after it tried to authenticate the
+// request.
 var errCallerJustKnown = fleet.NewError(fleet.ErrUnavailable, "",
 	"this member has only just received the caller's credentials; try again")
 
@@ -304,8 +307,8 @@ func retryOnLeader(ctx context.Context, err error) bool {
 	return ok && t.markFailed(err)
 }
 
-// trackedConsensus records proposals in the request's attempt. It also rejects proposals whose token was revoked in the
-// meantime, because a slow body can delay a request.
+// trackedConsensus records proposals in the request's attempt. It also rejects a proposal if the caller's token became
+// inactive after authentication, because a client can delay its request by sending the body slowly.
 type trackedConsensus struct {
 	Consensus
 	checkToken func(ctx context.Context) error

@@ -89,9 +89,9 @@ func (c Caller) idempotencyScope() string {
 	return c.Name()
 }
 
-// runIdempotent runs handler, unless the request was already applied under the same key. In that case it fills empty
-// with the stored response. It checks again after an error, which may have been caused by an earlier attempt of the
-// same request.
+// runIdempotent runs handler, unless the request was already applied under the same key. In that case it returns empty,
+// filled with the stored response. If handler fails, it looks for a stored response again, because an earlier attempt
+// of the same request may have caused the failure.
 func (s *Server) runIdempotent(ctx context.Context, empty any, handler func() (any, error)) (any, error) {
 	k := idempotencyFrom(ctx)
 	if k == nil {

@@ -98,8 +98,8 @@ func (c Caller) limitKey() string {
 	return "address/" + p.String()
 }
 
-// acquire admits a request. The caller must call release when it ends. Long-running requests do not count toward the
-// concurrency limit.
+// acquire admits a request, or fails if a limit is reached. Call release when the request ends. Long-running requests
+// do not count toward the concurrency limit.
 func (l *callerLimiter) acquire(key string, long bool, now time.Time) (release func(), err error) {
 	if key == "" {
 		return func() {}, nil
@@ -204,8 +204,8 @@ func (c *nodeLimiter) acquire(key string) (release func(), err error) {
 }
 
 // authLimiter counts authentication failures per address and per token in fixed windows. An address with too many
-// failures is blocked. A token is never blocked, so that an attacker cannot lock out its owner. Only wrong secrets for
-// it are rate-limited.
+// failures is blocked. A token is never blocked, so that an attacker cannot lock out its owner: only attempts with a
+// wrong secret get a rate limit error.
 type authLimiter struct {
 	mu     sync.Mutex
 	start  time.Time
@@ -217,7 +217,8 @@ const (
 	// maxSourceFailures is the number of failures per window after which an address is blocked.
 	maxSourceFailures = 20
 	authWindow        = time.Minute
-	// maxTokenFailures is the number of wrong secrets for a token per window after which they are rate-limited.
+	// maxTokenFailures is the number of wrong secrets per token and window after which further wrong secrets get a rate
+	// limit error.
 	maxTokenFailures = 100
 )
 

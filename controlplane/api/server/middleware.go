@@ -56,7 +56,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		s.logRequest(r, c, rec.Status(), s.o.Now().Sub(started))
 		if v != nil && rec.status != http.StatusInternalServerError {
-			panic(http.ErrAbortHandler) // the response has started, so abort it visibly
+			panic(http.ErrAbortHandler) // the response has started, so the client must see it aborted
 		}
 	}()
 	ctx, span := s.startSpan(r, c)
@@ -76,7 +76,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serve handles r, or returns an error for the caller to write.
+// serve handles r. If it returns an error, ServeHTTP writes it as the response.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, c *Caller) error {
 	authErr := s.identify(c, r)
 	if reason := r.Header.Get(HeaderReason); len(reason) > fleet.MaxCommentLength || !utf8.ValidString(reason) {
@@ -151,8 +151,8 @@ func (s *Server) serveLeaderFirst(w http.ResponseWriter, r *http.Request, c Call
 	return nil
 }
 
-// leaderWaitTimeout is how long a request waits for a leader. It exceeds the duration of an election, which hides
-// elections from clients.
+// leaderWaitTimeout is how long a request waits for a leader. It is longer than an election, so that clients do not see
+// elections as errors.
 const leaderWaitTimeout = 3 * time.Second
 
 // Leader returns the leader's ID and whether it is this member. If wait is set, it waits for an election to finish.

@@ -55,14 +55,15 @@ type Operation struct {
 	Watch []state.Table
 	// LongRunning operations last as long as the caller keeps them open.
 	LongRunning bool
-	// NodeLimited operations are called by all nodes at once after an outage, and share a concurrency limit.
+	// NodeLimited operations share a concurrency limit, because all nodes call them at once after an outage.
 	NodeLimited bool
 
 	// Audit is the command that the operation proposes and records in the audit log.
 	Audit command.Type
-	// Conditional operations modify an existing object and require a precondition.
+	// Conditional operations require an If-Match header, or If-None-Match for a PUT that creates the object.
 	Conditional bool
-	// NoIdempotencyKey marks operations with effects beyond their command, which a key cannot cover.
+	// NoIdempotencyKey makes the operation ignore idempotency keys. A key covers a single command, so it cannot protect
+	// an operation that has other effects.
 	NoIdempotencyKey bool
 
 	// UploadLimit is the maximum size in bytes of a body that the handler streams. Zero means a buffered JSON body.
@@ -73,7 +74,8 @@ type Operation struct {
 	Status int
 	// ResponseTypes lists the media types of a response that the handler encodes itself.
 	ResponseTypes []string
-	// ResponseSchema describes such a response. If it is nil, the response is opaque.
+	// ResponseSchema is the type that documents a response in one of the ResponseTypes. If it is nil, the response is
+	// documented as binary.
 	ResponseSchema reflect.Type
 	// Ranges reports whether the handler supports range requests.
 	Ranges bool

@@ -71,8 +71,8 @@ func Precondition(ctx context.Context) command.Put {
 	return put
 }
 
-// PreconditionFor returns the precondition for a read-modify-write: the caller's revision if given, otherwise that of
-// m.
+// PreconditionFor returns the precondition for a read-modify-write of the object with metadata m. It uses the revision
+// from If-Match if there is one, and m.Revision otherwise.
 func PreconditionFor(ctx context.Context, m fleet.Meta) command.Put {
 	put := Precondition(ctx)
 	if put.IfRevision == 0 {

@@ -46,8 +46,8 @@ type Consensus interface {
 	Status() (term, index uint64)
 	// Suffrage returns the role of each member in the Raft configuration.
 	Suffrage() (map[fleet.MemberID]string, error)
-	// Admit adds a nonvoter unless known returns an error. Remove removes a member from Raft after retire has removed
-	// it from the state. The two are mutually exclusive.
+	// Admit adds a member to Raft as a nonvoter, unless known returns an error. Remove calls retire to remove a member
+	// from the state, then removes the member from Raft. Admit and Remove never run concurrently.
 	Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error
 	Remove(ctx context.Context, id fleet.MemberID, retire func() error) error
 	// TransferLeadership transfers leadership to the given voter, or to any voter if to is empty.
@@ -70,7 +70,7 @@ type Options struct {
 	Limits    Limits
 	// TokenUsed is called for every request with a valid token.
 	TokenUsed func(fleet.TokenID, time.Time)
-	// Replay fills out, a handler's output, from the stored response to an earlier request with the same idempotency key.
+	// Replay fills the handler output out from the stored response to an earlier request with the same idempotency key.
 	Replay func(ctx context.Context, out any, stored fleet.IdempotencyRecord) error
 	// OmitInternal makes Handle skip internal operations. Such a Server is only useful for its public Spec.
 	OmitInternal bool

@@ -77,7 +77,7 @@ func (s *Server) SweepSessions() {
 	})
 }
 
-// revocationCause replaces err if the request was canceled because its token became inactive.
+// revocationCause returns the authentication error that canceled ctx, if there is one, and err otherwise.
 func revocationCause(ctx context.Context, err error) error {
 	if ctx.Err() != nil && errors.Is(context.Cause(ctx), fleet.ErrUnauthenticated) {
 		return context.Cause(ctx)

@@ -182,7 +182,7 @@ func (a *API) stageAndRestore(
 	id := newID("restore")
 	defer func() {
 		if err != nil { // drop the staged parts; the next restore also clears them
-			// the token may have been revoked
+			// Propose without the caller's token, which may have been revoked.
 			cleanupCtx := server.WithCaller(context.WithoutCancel(ctx),
 				server.Caller{RequestID: server.CallerOf(ctx).RequestID})
 			_, dropErr := propose[any](cleanupCtx, a, command.SnapshotStage{Restore: id})

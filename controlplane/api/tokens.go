@@ -172,9 +172,8 @@ func (a *API) tokenRotate(ctx context.Context, in *Input[apiv1.TokenRotate]) (*B
 	return a.issueToken(ctx, command.TokenIssue{Replaces: old.ID, IntroducedBy: a.introducer(old)}, t)
 }
 
-// introducer returns the user who created first, if that is a user's first token and two-person approval is on. The
-// creator has seen the token and could have rotated it. Recording the creator prevents one person from acting as both
-// requester and approver.
+// introducer returns the creator of a user's first token while two-person approval is on, and "" otherwise. The creator
+// has seen that token and could have rotated it. The two users therefore may not approve each other's requests.
 func (a *API) introducer(first fleet.Token) fleet.UserID {
 	v := a.view()
 	if u, _ := v.User(first.Owner); first.Owner == "" || first.IsPersonal() || u.Activated || !v.Access().TwoPersonApproval {

@@ -136,7 +136,7 @@ func (c *Client) UploadCertificate(
 		newRequest(http.MethodPost, pathf("/v1/tenants/%s/hosts/%s/certificate", tenant, host), nil, in, opts))
 }
 
-// RemoveCertificate removes an uploaded certificate, so that one is ordered automatically again.
+// RemoveCertificate removes an uploaded certificate. If the host uses ACME, a replacement is ordered automatically.
 func (c *Client) RemoveCertificate(
 	ctx context.Context, tenant fleet.TenantID, host fleet.HostName, opts ...Option,
 ) (apiv1.CertificateView, error) {
@@ -152,7 +152,7 @@ func (c *Client) RenewCertificate(
 		newRequest(http.MethodPost, pathf("/v1/tenants/%s/hosts/%s/certificate/renew", tenant, host), nil, nil, opts))
 }
 
-// RevokeCertificate replaces a host's certificate and revokes it at its CA.
+// RevokeCertificate replaces a host's certificate and revokes the old certificate at its CA.
 func (c *Client) RevokeCertificate(
 	ctx context.Context, tenant fleet.TenantID, host fleet.HostName, in apiv1.CertificateRevoke, opts ...Option,
 ) (apiv1.CertificateView, error) {

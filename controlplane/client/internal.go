@@ -81,8 +81,8 @@ func (i Internal) ListEventWatermarks(ctx context.Context, node fleet.NodeID, bo
 	return i.c.Do(ctx, http.MethodGet, "/v1/cluster/events/inventory", q, nil, out)
 }
 
-// GetEventRange decodes into out the events of a node's boot with sequence numbers from through to. The response may
-// end earlier. The event store defines the type of out.
+// GetEventRange decodes into out the events of a node's boot whose sequence numbers are in the range [from, to]. The
+// response may end earlier. The event store defines the type of out.
 func (i Internal) GetEventRange(ctx context.Context, node fleet.NodeID, boot string, from, to uint64, out any) error {
 	q := url.Values{
 		"node": {string(node)}, "boot": {boot}, "from": {strconv.FormatUint(from, 10)}, "to": {strconv.FormatUint(to, 10)},

@@ -12,7 +12,8 @@ import (
 
 // PublishOptions configures [Client.PublishRepository].
 type PublishOptions struct {
-	// Reset accepts a repository that does not succeed the current one, after the signing keys were lost.
+	// Reset accepts a repository that is not a successor of the published repository. Use it if the signing keys were
+	// lost.
 	Reset bool `query:"reset"`
 }
 

@@ -41,8 +41,8 @@ type optionFunc func(*request)
 
 func (f optionFunc) apply(r *request) { f(r) }
 
-// Precondition makes a change conditional on the current state of the object (RFC 9110, section 13). The API requires
-// one for every change to an existing object, so that concurrent writers cannot overwrite each other by accident.
+// Precondition makes a change conditional on the current state of the object (RFC 9110, section 13). It prevents
+// concurrent writers from overwriting each other by accident. The API rejects an empty Precondition.
 type Precondition struct{ header, value string }
 
 func (p Precondition) apply(r *request) {
@@ -134,7 +134,8 @@ func (c *Client) mutate(ctx context.Context, r request) ([]byte, error) {
 		if errors.Is(err, fleet.ErrOutcomeUnknown) {
 			unknown = err
 		}
-		// After an unknown outcome, ErrUnavailable from another member does not settle it.
+		// Once the outcome is unknown, keep retrying on ErrUnavailable too: that error does not reveal whether the
+		// earlier attempt took effect.
 		if err == nil || unknown == nil || !errors.Is(err, fleet.ErrOutcomeUnknown) && !errors.Is(err, fleet.ErrUnavailable) {
 			return raw, err
 		}

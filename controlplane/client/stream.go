@@ -102,8 +102,8 @@ func readEvents(r io.Reader, fn func(sse) error) error {
 	}
 }
 
-// Overlap is how far before the last event a resumed stream starts. Late events, such as those from a spool, have past
-// timestamps and reach members in different orders.
+// Overlap is how far before the last event a resumed stream starts. The overlap catches late events, such as those from
+// a spool, which have past timestamps and reach each member in a different order.
 const Overlap = 10 * time.Minute
 
 // maxSeen limits the number of event IDs that follow retains for deduplication.
@@ -122,7 +122,7 @@ func (c *Client) follow(
 		r := newRequest(http.MethodGet, path, query, nil, nil)
 		if f.last != "" {
 			r.header.Set("Last-Event-ID", f.last)
-			if f.newest > 0 { // with no events yet, resume from the start of the stream
+			if f.newest > 0 { // the overlap applies only after the first event
 				q := url.Values{"overlap": {Overlap.String()}}
 				maps.Copy(q, query)
 				r.query = q
@@ -132,7 +132,7 @@ func (c *Client) follow(
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		// capacity may free up here or on the next member
+		// A rate limit is retried too, because capacity may free up or be available on the next member.
 		if !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrRateLimited) {
 			return err
 		}
@@ -175,7 +175,7 @@ func (f *follower) handle(e sse) error {
 	nanos, _, _ := strings.Cut(e.id, "-")
 	at, err := strconv.ParseInt(nanos, 10, 64)
 	if err != nil {
-		return f.fn(e.data) // the server sends no IDs
+		return f.fn(e.data) // an event without a valid ID cannot be deduplicated
 	}
 	if _, duplicate := f.seen[e.id]; duplicate {
 		return nil
@@ -190,7 +190,7 @@ func (f *follower) handle(e sse) error {
 	return f.fn(e.data)
 }
 
-// evict drops the IDs that are older than the overlap window, and at least the older half.
+// evict drops the IDs that are older than the overlap window. If those are fewer than half, it drops the older half.
 func (f *follower) evict() {
 	limit := f.newest - int64(Overlap)
 	times := make([]int64, 0, len(f.seen))

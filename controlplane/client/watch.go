@@ -66,8 +66,9 @@ func (c *Client) withConsistency(query url.Values) url.Values {
 type WatchOptions struct {
 	// Wait is the duration of each blocking query. The default and maximum is half the client timeout.
 	Wait time.Duration
-	// Backoff is the initial delay after a failed request. It doubles up to a minute and defaults to 500ms. Successful
-	// requests are spaced by about a tenth of it, which limits polling of frequently changing objects.
+	// Backoff is the initial delay after a failed request. It doubles up to a minute and defaults to 500ms. The delay
+	// after a successful request is about a tenth of Backoff, which limits the request rate for an object that changes
+	// often.
 	Backoff time.Duration
 	// OnError, if set, is called with each error before the retry.
 	OnError func(error)
@@ -164,7 +165,8 @@ func (w *watcher) poll(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Indexes only grow, and are comparable only within an incarnation. Otherwise start over.
+	// Restart from index 0 if the index decreased or the incarnation changed. Indexes are comparable only within an
+	// incarnation.
 	if f.Index < w.index || w.incarnation != 0 && f.Incarnation != w.incarnation {
 		f.Index = 0
 	}

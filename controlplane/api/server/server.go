@@ -70,7 +70,8 @@ type Options struct {
 	Limits    Limits
 	// TokenUsed is called for every request with a valid token.
 	TokenUsed func(fleet.TokenID, time.Time)
-	// Replay fills the handler output out from the stored response to an earlier request with the same idempotency key.
+	// Replay rebuilds a handler's output in out from the stored response to an earlier request with the same
+	// idempotency key.
 	Replay func(ctx context.Context, out any, stored fleet.IdempotencyRecord) error
 	// OmitInternal makes Handle skip internal operations. Such a Server is only useful for its public Spec.
 	OmitInternal bool

@@ -186,7 +186,7 @@ func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) er
 		}
 		next, until := p.verifier.Next()
 		if next == 0 || next > until {
-			return nil // Finish checks completeness
+			return nil // Verifier.Finish reports an incomplete export
 		}
 		p.from, p.to = next, until
 	}

@@ -105,7 +105,7 @@ func (a *app) certUpload() *cobra.Command {
 }
 
 // readAsPEM reads a file of certificates or keys and converts it to PEM. It detects the format from the content. It
-// calls password only for a PKCS #12 file that needs one.
+// calls password only for a password-protected PKCS #12 file.
 func readAsPEM(file, flag string, password func(file string) (string, error)) (string, error) {
 	text, err := readPEM(file, flag, maxUploadFile)
 	if err != nil {

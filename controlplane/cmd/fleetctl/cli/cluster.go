@@ -66,8 +66,8 @@ func (a *app) showCluster(c apiv1.ClusterStatus) error {
 	return a.showMembers(c.Members)
 }
 
-// logEnd formats the index and term of the responding member's last log entry. The term takes precedence when two logs
-// are compared.
+// logEnd formats the index and term of the responding member's last log entry. Both are needed to find the most
+// complete log, because Raft compares terms before indexes.
 func logEnd(c apiv1.ClusterStatus) string {
 	for _, m := range c.Members {
 		if m.ID == c.Member && m.Health != nil && m.Health.Stats != nil {
@@ -424,7 +424,7 @@ func (a *app) completeMembers(cmd *cobra.Command, _ []string, _ string) ([]strin
 		}, func(v apiv1.MemberStatus) string { return string(v.ID) })
 }
 
-// completeRegions completes member regions.
+// completeRegions completes the regions of members. For the regions of nodes, see completeEdgeRegions.
 func (a *app) completeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	names, directive := completeList(cmd, a.clusterSession,
 		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.MemberStatus, error) {

@@ -166,7 +166,7 @@ type drillTarget struct {
 	allowQuorumLoss bool
 }
 
-// lossPlan holds the members that a drill kills and a direct client for each member.
+// lossPlan holds the IDs of the members that a drill kills, and a direct client for each of them and for every voter.
 type lossPlan struct {
 	ids     []string
 	clients map[fleet.MemberID]*client.Client
@@ -307,14 +307,15 @@ type markerWriter struct {
 	survivors   *client.Client
 	drill       fleet.Drill
 	acked, lost int
-	// last is the time of the latest acknowledged write. gap is the longest interval between two since the failure.
+	// last is the time of the latest acknowledged write. gap is the longest interval between two acknowledged writes
+	// since the failure.
 	last time.Time
 	gap  time.Duration
 	now  func() time.Time
 }
 
 func (w *markerWriter) run(ctx context.Context) error {
-	for _, id := range w.ids { // dry run first, so that either all members are killed or none
+	for _, id := range w.ids { // dry run first, so that a rejection by one member prevents killing any
 		if err := w.crash(ctx, id, true); err != nil {
 			return err
 		}
@@ -450,7 +451,7 @@ func (w *markerWriter) record(ctx context.Context, d fleet.Drill) (fleet.Drill, 
 			if now.State != fleet.DrillRunning {
 				return now, nil
 			}
-			d.Meta = now.Meta // a marker may have arrived late
+			d.Meta = now.Meta // a delayed marker write may have changed the revision
 		}
 		if !retry.Sleep(end, markerRetryDelay) {
 			return last, fmt.Errorf("record drill %s: %w", d.ID, err)

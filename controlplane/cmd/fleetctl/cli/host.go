@@ -122,7 +122,7 @@ func (a *app) showAdded(h apiv1.HostView) error {
 		"  4. Wait for the host to become active:   fleetctl host wait %[1]s", h.Name)
 }
 
-// showClaim prints the deadline of an unproven host, and whether another account contests it.
+// showClaim prints when the claim to an unproven host expires, and whether another tenant contests it.
 func (a *app) showClaim(h apiv1.HostView) error {
 	if !h.Unproven() || h.Deleting() {
 		return nil

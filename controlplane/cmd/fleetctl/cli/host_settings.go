@@ -160,7 +160,7 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	return out, nil
 }
 
-// readCA reads and validates a file of CA certificates. It returns "" if file is empty.
+// readCA reads and validates a file of CA certificates. It returns "" if no file is named.
 func readCA(file, field string) (string, error) {
 	if file == "" {
 		return "", nil

@@ -229,8 +229,8 @@ func (a *app) integrationSet() *cobra.Command {
 	return cmd
 }
 
-// editIntegration sends in with the spec that edit derives from the current one, and records the response. It fails on
-// a concurrent modification.
+// editIntegration reads an integration, applies edit to its spec and sends the result with the other changes in the
+// update. It records the response, and fails on a concurrent modification.
 func (s *session) editIntegration(
 	ctx context.Context, id fleet.IntegrationID, in apiv1.IntegrationUpdate, edit func(*fleet.IntegrationSpec) error,
 ) (updated fleet.Integration, err error) {
@@ -424,7 +424,7 @@ func (r *receiverFlags) headers(a *app, cmd *cobra.Command) (*map[string]string,
 	for _, line := range lines {
 		name, value, ok := strings.Cut(line, ":")
 		if line == "" && len(lines) == 1 {
-			return &out, nil // --header '' removes all
+			return &out, nil // --header '' removes all headers
 		}
 		if !ok || strings.TrimSpace(name) == "" {
 			return nil, usagef(cmd, "invalid header: use 'Name: value'") // the input may contain a secret, so it is not echoed

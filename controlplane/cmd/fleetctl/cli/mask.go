@@ -33,7 +33,7 @@ func newMaskFlags(a *app, cmd *cobra.Command) *maskFlags {
 	return m
 }
 
-// spec returns the mask defined by the flags, or nil if none are set.
+// spec returns the mask defined by the flags, or nil if none of --parameter, --point and --pattern is set.
 func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
 	if m.scope.parameter == "" && m.scope.point == "" && m.pattern == "" {
 		return nil, nil

@@ -106,7 +106,7 @@ func sanitize(s string) string {
 	return b.String()
 }
 
-// joinComma joins words with commas.
+// joinComma joins words with a comma and a space.
 func joinComma[T ~string](words []T) string {
 	text := make([]string, len(words))
 	for i, w := range words {
@@ -161,7 +161,7 @@ func (s *session) printRecorded() error { return s.app.printJSON(s.body) }
 // recordedLine returns the response that s.record stored as one line of a stream.
 func (s *session) recordedLine() []byte { return append(bytes.TrimSpace(s.body), '\n') }
 
-// report prints a formatted line, or the recorded response with -o json.
+// report prints a formatted line. With -o json, it prints the recorded response instead.
 func (s *session) report(format string, args ...any) error {
 	if s.app.isJSON() {
 		return s.printRecorded()
@@ -169,7 +169,7 @@ func (s *session) report(format string, args ...any) error {
 	return s.app.printLine(format, args...)
 }
 
-// printResult prints v with show, or the recorded response with -o json.
+// printResult prints v with show. With -o json, it prints the recorded response instead.
 func printResult[T any](s *session, v T, show func(T) error) error {
 	if s.app.isJSON() {
 		return s.printRecorded()
@@ -177,7 +177,7 @@ func printResult[T any](s *session, v T, show func(T) error) error {
 	return show(v)
 }
 
-// printTable prints one row per item, or the items that s.recordItems stored with -o json.
+// printTable prints one row per item. With -o json, it prints the items that s.recordItems stored instead.
 func printTable[T any](s *session, items []T, header []string, row func(T) []any) error {
 	return printTableRows(s, items, header, func(v T) [][]any { return [][]any{row(v)} })
 }

@@ -121,7 +121,7 @@ func (a *app) regionRestore() *cobra.Command {
 	}
 }
 
-// completeEdgeRegions completes node regions.
+// completeEdgeRegions completes the regions of nodes. For the regions of members, see completeRegions.
 func (a *app) completeEdgeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	return completeList(cmd, a.clusterSession,
 		func(ctx context.Context, s *session, limit client.Option) ([]apiv1.RegionStatus, error) {

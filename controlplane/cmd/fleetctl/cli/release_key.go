@@ -318,7 +318,7 @@ func writeRepository(path string, r release.Repository) error {
 	})
 }
 
-// printWritten prints the releases in the file that was written.
+// printWritten reports that path was written and lists the releases in r.
 func (a *app) printWritten(path string, r release.Repository) error {
 	listed, err := r.Rules()
 	if err != nil {

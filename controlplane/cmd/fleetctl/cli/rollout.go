@@ -179,7 +179,7 @@ func (a *app) sendRolloutAction(
 	if r.State == fleet.NodeRolloutActive {
 		status = "is active"
 	}
-	// a rollback without an ID would select the last release rollout
+	// Do not suggest "rollout rollback" for a kill switch: without an ID, it would select the last release rollout.
 	if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCanceled {
 		detail = "no more nodes are updated; to revert, run: fleetctl killswitch off, or on"
 	}

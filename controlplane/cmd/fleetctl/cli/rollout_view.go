@@ -138,8 +138,8 @@ func (a *app) renderRollout(r apiv1.Rollout) string {
 // maxTreeNodes is the maximum number of nodes listed by name, so that the view fits on a screen.
 const maxTreeNodes = 12
 
-// writeRegions lists nodes by region. Beyond maxTreeNodes, it names only failed and updating nodes and counts the
-// others by state.
+// writeRegions lists nodes by region. If the rollout has more than maxTreeNodes nodes, it names only failed and
+// updating nodes and counts the others by state.
 func writeRegions(b *strings.Builder, r apiv1.Rollout) {
 	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", nodeUpdateIcon(t)) }
 	nodes, many := slices.Clone(r.NodeUpdates), len(r.NodeUpdates) > maxTreeNodes

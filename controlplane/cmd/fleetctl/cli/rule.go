@@ -131,7 +131,7 @@ func (a *app) ruleShow() *cobra.Command {
 	}
 }
 
-// deleteRule returns the delete subcommand for the command group name.
+// deleteRule returns the delete subcommand of the named command group.
 func (a *app) deleteRule(name, noun string) *cobra.Command {
 	return &cobra.Command{
 		Use: "delete RULE", Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef",
@@ -142,7 +142,7 @@ func (a *app) deleteRule(name, noun string) *cobra.Command {
 	}
 }
 
-// deleteRule deletes a rule at its current revision and reports it under the given noun.
+// deleteRule deletes a rule at its current revision. noun names the kind of rule in the output.
 func (s *session) deleteRule(ctx context.Context, noun string, id fleet.RuleID) error {
 	get := func(o client.Option) (apiv1.RuleView, error) { return s.GetRule(ctx, s.tenant, id, o) }
 	return modify(get, func(current apiv1.RuleView) error {
@@ -487,7 +487,7 @@ func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (
 	}
 }
 
-// failText describes a fail policy. It returns "" for one that behaves like the default.
+// failText lists the actions of a fail policy that differ from the default. It returns "" if there are none.
 func failText(p fleet.FailPolicy) string {
 	var changed []string
 	for _, cause := range fleet.FailCauses {

@@ -106,7 +106,8 @@ func (a *app) writeRules(f rulesFile) error {
 	return err
 }
 
-// plainText matches strings that the YAML library round-trips safely. It drops tabs and carriage returns from others.
+// plainText matches strings that the YAML library round-trips safely. In other strings, the library may drop tabs and
+// carriage returns.
 var plainText = regexp.MustCompile(`^[a-zA-Z/][\w /.\[\]-]*$`)
 
 // marshalString encodes a string as a YAML scalar. YAML double-quoted strings support all of Go's escapes.
@@ -211,7 +212,7 @@ func (a *app) modeTenant() *cobra.Command {
 				return err
 			}
 			for _, r := range all {
-				// If there are several, the lowest ID takes effect. Rules are listed in ID order.
+				// If there are several default mode rules, the lowest ID takes effect. Rules are listed in ID order.
 				if r.Spec.Kind == fleet.RuleMode && len(r.Spec.Conditions) == 0 && !r.Expired && entry.ID == "" {
 					entry.ID, entry.Comment = r.ID, r.Spec.Comment
 				}

@@ -57,7 +57,8 @@ func (p *scopeFlags) apply(a *app, cmd *cobra.Command, spec *fleet.RuleSpec) err
 	return rules.Validate(*spec)
 }
 
-// addRule creates a rule and reports it under the given noun. For a false-positive fix, it also prints the impact.
+// addRule creates a rule. noun names the kind of rule in the output. For a false-positive fix, it also prints the
+// impact.
 func (a *app) addRule(cmd *cobra.Command, noun, id string, spec fleet.RuleSpec) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {

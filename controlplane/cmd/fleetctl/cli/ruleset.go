@@ -74,12 +74,12 @@ func (a *app) rulesetStatus() *cobra.Command {
 // isLive reports whether there is at least one node and all nodes run the change.
 func isLive(r apiv1.RulesetStatus) bool { return r.Nodes > 0 && r.Live == r.Nodes }
 
-// isBlocked reports whether the change was stopped or is quarantined.
+// isBlocked reports whether the change was stopped or the tenant is quarantined.
 func isBlocked(r apiv1.RulesetStatus) bool {
 	return r.Change != nil && (r.Change.State == fleet.RolloutStopped || r.Change.Quarantine != nil)
 }
 
-// receiptText summarizes the convergence receipt in one line.
+// receiptText summarizes the deployment status of a change in one line.
 func receiptText(r apiv1.RulesetStatus) string {
 	line := fmt.Sprintf("generation %d live on %d/%d nodes", r.Version.Generation, r.Live, r.Nodes)
 	if r.Live > 0 {

@@ -82,8 +82,9 @@ type session struct {
 	*client.Client
 	app    *app
 	tenant fleet.TenantID
-	// With -o json, a command prints the API's response unchanged, including fields that this version does not know.
-	// The option record stores a response in body, and recordItems appends the items of a list response to items.
+	// record and recordItems are call options that save the API's response for -o json, which prints it unchanged,
+	// including fields that this version does not know. record stores a response in body. recordItems appends the items
+	// of a list response to items.
 	record, recordItems client.Option
 	body                []byte
 	items               []json.RawMessage
@@ -126,8 +127,8 @@ func (a *app) clusterSession(*cobra.Command) (*session, error) { return a.sessio
 
 func (a *app) session() (*session, error) { return a.sessionWithTimeout(0) }
 
-// slowChangeTimeout is the request timeout for changes that a member first validates by running the node binary, which
-// can take many seconds on a busy machine. Each attempt gets a third of it.
+// slowChangeTimeout is the request timeout for changes that a member validates by running the node binary. Validation
+// can take many seconds on a busy machine, and the client gives each attempt only a third of the timeout.
 const slowChangeTimeout = 6 * time.Minute
 
 // sessionWithTimeout returns a session with the given request timeout. Zero selects the client's default.
@@ -291,8 +292,9 @@ func excerpt(v json.RawMessage) string {
 
 const annotationStale = "stale"
 
-// allowStale returns the annotations of a read-only command that any member may serve from its local state. Mutating
-// commands must read from the leader, and per-member commands already use local state.
+// allowStale returns the annotations that enable --stale and --max-age for a read-only command. A mutating command must
+// not use them, because it has to read from the leader. A command that reports on the responding member does not need
+// them.
 func allowStale() map[string]string { return map[string]string{annotationStale: "true"} }
 
 // checkStale rejects --stale and --max-age on commands that do not support them.
@@ -315,8 +317,8 @@ func (a *app) checkStale(cmd *cobra.Command) error {
 // maxAgeLimit is the largest --max-age that the API accepts.
 const maxAgeLimit = 365 * 24 * time.Hour
 
-// reads returns the client's read consistency options. Across several responses, it records the lowest index and the
-// highest age.
+// reads returns the client's read consistency options. For stale reads, a.freshness receives the lowest index and the
+// highest age of all responses.
 func (a *app) reads() client.ReadOptions {
 	if !a.flags.stale {
 		return client.ReadOptions{}

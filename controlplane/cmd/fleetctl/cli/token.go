@@ -65,8 +65,8 @@ func (a *app) tokenCreate() *cobra.Command {
 	return cmd
 }
 
-// tokenSession returns a session whose tenant is the scope of a new token. A personal token belongs to the scope of
-// its user, and a service token requires a tenant unless operator is set.
+// tokenSession returns a session whose tenant is the scope of a new token. With operator set, that is the operator
+// scope. Otherwise a personal token has the scope from scopeSession, and a service token requires a tenant.
 func (a *app) tokenSession(cmd *cobra.Command, operator, personal bool) (*session, error) {
 	switch {
 	case operator:

@@ -152,7 +152,7 @@ func (a *app) hostCheck() *cobra.Command {
 		if !*wait {
 			return s.report("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", before.Name)
 		}
-		// Every check updates NextCheck.
+		// Every check updates NextCheck, so a new value means that the check has run.
 		checked := func(h apiv1.HostView) bool {
 			return !h.Observed.Routing.NextCheck.Equal(before.Observed.Routing.NextCheck)
 		}
@@ -186,7 +186,7 @@ func watchFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().Bool("watch", false, "watch for changes until interrupted; with -o json, print one object per line")
 }
 
-// watchOptions reports and retries connection failures.
+// watchOptions returns watch options that print a note before each retry.
 func (a *app) watchOptions() client.WatchOptions {
 	return client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
 }

@@ -14,7 +14,7 @@ const (
 	ActionPause Action = "pause"
 	// ActionResume resumes a paused rollout.
 	ActionResume Action = "resume"
-	// ActionPromote ends bakes without waiting for a verdict. A failed gate still halts the rollout.
+	// ActionPromote ends bakes early, without waiting for a gate verdict. A failed gate still halts the rollout.
 	ActionPromote Action = "promote"
 	// ActionAbort cancels the rollout. Nodes keep their current release.
 	ActionAbort Action = "abort"
@@ -27,8 +27,8 @@ const (
 // Actions lists all operator actions.
 var Actions = []Action{ActionPause, ActionResume, ActionPromote, ActionAbort, ActionRetry, ActionRollback}
 
-// ApplyAction returns the change that results from an operator action. For ActionPromote, waves is the number of waves,
-// including the canary, that need no verdict. It returns ErrConflict if the rollout's state does not allow the action.
+// ApplyAction returns the change that results from an operator action. For ActionPromote, waves is the number of waves
+// to promote, counting from the canary. It returns ErrConflict if the rollout's state does not allow the action.
 func (s Snapshot) ApplyAction(action Action, waves int, reason string, now time.Time) (fleet.RolloutChange, error) {
 	a := s.newPlanner(now)
 	r := &a.next

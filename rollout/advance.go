@@ -51,7 +51,7 @@ type Snapshot struct {
 	// Root is the manifest root that nodes acknowledge once they run the desired managed rules or kill switches. It is
 	// empty for other kinds of release.
 	Root fleet.Digest
-	// Busy reports that another rollout of the group is unfinished or still has node updates in progress.
+	// Busy reports whether this rollout must wait for another rollout in the same queue of the group.
 	Busy bool
 	// Observations holds the nodes' latest reports. LeaderSince is when the caller started to collect them.
 	Observations map[fleet.NodeID]Observation
@@ -64,8 +64,9 @@ type Observation struct {
 	LastReport time.Time
 	// Restarted reports that a committed worker exited and was restarted.
 	Restarted bool
-	// Total covers the current worker since it first reported or loaded the rollout's managed rules. SinceWave is the
-	// part since the current wave started, for comparisons over the same period. Recent covers the last few minutes.
+	// Total covers the current worker since it first reported, or since it loaded the rollout's managed rules or kill
+	// switches. SinceWave covers the time since the current wave started, so that nodes can be compared over the same
+	// period. Recent covers the last few minutes.
 	Total, SinceWave, Recent fleet.HealthMetrics
 }
 
@@ -158,9 +159,9 @@ func (a *planner) transition(s fleet.NodeRolloutState, cause fleet.RolloutCause,
 	}
 }
 
-// observeBake records that the bake is being observed. After a leader change it extends the bake by the leaderless
-// time, which is the time since the last record minus observeInterval. During that interval the previous leader was
-// still observing, and every member receives the nodes' reports.
+// observeBake updates LastEvaluatedAt every observeInterval during a bake. After a leader change, it extends the bake
+// by the estimated time without a leader. The estimate is the time since LastEvaluatedAt minus observeInterval, because
+// the previous leader may have been running for that long after its last update.
 func (a *planner) observeBake() {
 	r := &a.next
 	if r.BakeUntil.IsZero() {
@@ -314,7 +315,8 @@ func (a *planner) haltOnFailure() bool {
 	return false
 }
 
-// holdCause returns the reason to hold the rollout automatically, or "" if there is none.
+// holdCause returns the cause and detail for an automatic hold, which moves the rollout to the frozen state. It returns
+// empty values if there is no cause.
 func (a *planner) holdCause() (fleet.RolloutCause, string) {
 	for _, f := range a.Freezes {
 		if f.Blocks(a.next.Group, a.next.To, a.now) {
@@ -401,8 +403,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// failureBudget returns how many nodes may fail or be lost after the canary: one in oneIn, and at least one. A
-// rollout that mitigates an incident tolerates half of the nodes that were given a lease.
+// failureBudget returns how many nodes may fail or be lost after the canary. The budget is the number of nodes divided
+// by oneIn, but at least one. A rollout that mitigates an incident tolerates half of the nodes that were given a lease.
 func (a *planner) failureBudget(oneIn int) int {
 	if !a.kind.MitigatesIncident {
 		return max(1, len(a.next.NodeUpdates)/oneIn)

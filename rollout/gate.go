@@ -11,7 +11,8 @@ import (
 // minCount is the minimum number of affected requests for a metric to exceed its threshold.
 const minCount = 5
 
-// minFindings is the minimum expected count for a drop in a metric to be significant.
+// minFindings is the minimum number of requests that the baseline must predict for a metric before a drop in that
+// metric can fail the gate.
 const minFindings = 20
 
 // maxBurn is the maximum share of recent requests that the edge may fail. It is a burn rate of 14.4, which spends a
@@ -35,11 +36,12 @@ func (a *planner) checkErrorBudget() string {
 	return fmt.Sprintf("the edge failed %.2g %% of the group's recent requests (maximum %.2g %%)", 100*share, 100*maxBurn)
 }
 
-// evaluateGate compares the current wave's updated nodes with the other nodes in the same regions or, if those have too
-// little traffic, with the updated nodes' own baseline.
+// evaluateGate compares the current wave's updated nodes with a control group: the nodes in the same regions that do
+// not run the release. If the control group has too little traffic, the updated nodes are compared with their own
+// metrics from before the update.
 //
-// Earlier waves are evaluated too, because leaks appear slowly. They can fail the gate, but only against a control
-// group, and cannot pass it.
+// Earlier waves are evaluated too, because resource leaks appear slowly. They can only fail the gate, and only in a
+// comparison with a control group.
 func (a *planner) evaluateGate() fleet.Verdict {
 	v := a.compareWaves(a.next.Wave, a.next.Wave)
 	if v.Result == fleet.Fail || a.next.Wave == 0 {
@@ -95,8 +97,9 @@ type workerMetrics struct {
 
 func (w *workerMetrics) add(v fleet.HealthMetrics) { w.HealthMetrics, w.count = w.Add(v), w.count+1 }
 
-// cohorts returns the metrics of the updated workers in waves first through last, of the other workers in their
-// regions, and of the updated nodes before their update.
+// cohorts returns the metrics that a gate compares. cohort covers the updated workers in waves first through last.
+// control covers the workers in the same regions that do not run the release. before covers the updated nodes before
+// their update.
 func (a *planner) cohorts(first, last int) (cohort, control, before workerMetrics) {
 	before.HealthMetrics = a.next.Baseline
 	regions, updated := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
@@ -190,8 +193,9 @@ func quantile(buckets []uint64, q float64) time.Duration {
 	return 2 * fleet.LatencyBounds[len(fleet.LatencyBounds)-1]
 }
 
-// survivedBake reports whether at least half of the wave's nodes have reported since the bake ended. It keeps
-// unreachable nodes from passing when there is too little traffic for a verdict.
+// survivedBake reports whether at least half of the wave's updated nodes have reported since the bake ended. Nodes that
+// are marked as down are not counted. The check keeps a wave of unresponsive nodes from passing when there is too
+// little traffic for a verdict.
 func (a *planner) survivedBake() bool {
 	updated, reported := 0, 0
 	for _, t := range a.next.NodeUpdates {

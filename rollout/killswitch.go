@@ -25,7 +25,7 @@ var switchMetrics = []fleet.Metric{fleet.MetricErrors, fleet.MetricInternalError
 // latest kill switch rollout, if any.
 //
 // An active rollout is allowed to finish unless it applies a change that is no longer desired. A failed rollout is
-// retried only if it would remove a switch, so that protection never stays disabled by neglect.
+// retried only if it would remove a switch, so that protection does not stay disabled indefinitely.
 func SwitchesDue(last fleet.NodeRollout, desired []fleet.BundleSwitch, now time.Time) bool {
 	if last.State == fleet.NodeRolloutHalted || last.State == fleet.NodeRolloutRollingBack {
 		return false
@@ -69,8 +69,8 @@ func PlanSwitches(v State, g fleet.Group, last fleet.NodeRollout) fleet.NodeRoll
 	return r
 }
 
-// healthyFirst moves nodes to the end if their own problems could be blamed on the kill switch: nodes that are unfit as
-// a canary, and nodes that are trying another release.
+// healthyFirst moves healthy nodes to the front, so that unrelated problems are not attributed to the kill switch. A
+// node is healthy if it is eligible as a canary and may not be running the release of another unfinished rollout.
 func healthyFirst(v State, g fleet.GroupName, nodes []fleet.Node) []fleet.Node {
 	updating := map[fleet.NodeID]bool{}
 	for _, r := range v.NodeRollouts() {

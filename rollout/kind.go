@@ -6,20 +6,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// KindPolicy holds the ways in which rollouts differ by the kind of their release. The engine reads these properties
-// and does not compare kinds. The flags and timeouts are zero for binary releases.
+// KindPolicy holds the ways in which rollouts differ by the kind of their release. The planner reads these properties
+// instead of comparing kinds. The flags and timeouts are zero for binary releases.
 type KindPolicy struct {
 	// resolve sets the Root, Listed and Stable fields of a snapshot. It is nil if the kind needs neither a manifest nor
 	// a rollback target.
 	resolve func(v State, s *Snapshot, listed func(version string) fleet.Digest)
 
-	// skipReason returns why a plan excludes a node that is in service, or "" if it does not. currentVersion returns the
-	// version that the rollout replaces on the node, and updateSeconds estimates how long that takes. PlanSwitches plans
-	// kill switches without them.
+	// skipReason returns why a plan excludes a node that is in service, or "" if the node is included. currentVersion
+	// returns the version that the rollout replaces on the node. updateSeconds is the estimated duration of a node
+	// update. All three are unset for kill switches, which PlanSwitches plans.
 	skipReason, currentVersion func(Request, fleet.Node) string
 	updateSeconds              int
 
-	// manifest is the kind of group manifest that distributes the release, or "" if assignments to supervisors do.
+	// manifest is the kind of group manifest that distributes the release. It is empty if the release is distributed
+	// through assignments to supervisors.
 	manifest fleet.ManifestKind
 	// reportTimeout, if not zero, replaces the time that a node has to report progress before it counts as lost.
 	reportTimeout time.Duration
@@ -37,8 +38,8 @@ type KindPolicy struct {
 	startsWavesAtOnce bool
 	// resumesAtOnce ends a hold as soon as its cause clears, without holdClearDelay.
 	resumesAtOnce bool
-	// passesOnLiveness completes a bake with too little traffic for a verdict. In return, every bake requires that the
-	// wave's nodes still report afterward.
+	// passesOnLiveness lets a bake complete when there is too little traffic for a verdict. Every bake must then pass
+	// survivedBake.
 	passesOnLiveness bool
 
 	// MitigatesIncident reports that nodes are expected to be failing already. Crashes, errors and unreachable nodes

@@ -33,7 +33,7 @@ func (a *planner) recordReports() (moved bool) {
 		}
 		if t.Rollback && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling ||
 			!free.takeForRollback(n)) {
-			continue // it may have been serving all along, so it needs a slot
+			continue // a lost node may still be serving, so its rollback needs a slot
 		}
 		t.State, t.Reason = state, reason
 		moved = true
@@ -79,8 +79,8 @@ func (a *planner) stateFromSupervisor(t fleet.NodeUpdate, n fleet.Node) (fleet.N
 	return t.State, t.Reason
 }
 
-// hasStarted reports whether the node has acted on its lease. Except during a rollback, an earlier assignment also
-// counts.
+// hasStarted reports whether the node's supervisor reports any state other than staged, which indicates that it has
+// used its lease. For a rollback, the report must be for the current assignment.
 func hasStarted(t fleet.NodeUpdate, n fleet.Node) bool {
 	h := n.Observed.Supervisor
 	return h != nil && (h.Assignment == t.Assignment || !t.Rollback) && h.State != fleet.SupervisorStaged
@@ -157,8 +157,8 @@ func (a *planner) isEligible(t fleet.NodeUpdate) bool {
 	return ok && n.Observed.State == fleet.NodeUp && !n.Spec.Cordoned && n.Spec.Group == a.next.Group
 }
 
-// waveDone reports whether a node has committed and no update is pending up to the current wave. Ineligible nodes catch
-// up in a later wave.
+// waveDone reports whether the waves up to the current wave have at least one committed update and none that is
+// pending. It does not wait for ineligible nodes, which catch up in a later wave.
 func (a *planner) waveDone() bool {
 	committed := false
 	for _, t := range a.next.NodeUpdates {
@@ -180,7 +180,9 @@ func (a *planner) waveDone() bool {
 	return committed
 }
 
-// grantLeases gives update slots to staged nodes and renews expired leases.
+// grantLeases gives update slots to staged nodes and renews expired leases. Until a node of the wave has committed,
+// only one node updates at a time, unless the kind of release starts waves at once. Each new lease adds the node's
+// metrics to the rollout's baseline.
 func (a *planner) grantLeases() {
 	free, isFirst, busy := a.slots(), !a.kind.startsWavesAtOnce || a.next.Wave == 0, false
 	for _, t := range a.next.NodeUpdates {
@@ -217,6 +219,8 @@ type slots struct {
 	unlimited bool
 }
 
+// take reserves a slot for n and reports whether n may update. A node that is already unavailable needs no new slot,
+// but it must wait while its region is over the limit.
 func (s slots) take(n fleet.Node) bool {
 	if s.unlimited {
 		return true
@@ -255,9 +259,8 @@ func (a *planner) slots() slots {
 	return s
 }
 
-// rollbackSlots returns how many more nodes per region may start a rollback. Nodes that are down for other reasons must
-// not keep a bad release in place, so only nodes that the rollback puts at risk count, and at least one is always
-// allowed.
+// rollbackSlots returns how many more nodes per region may start a rollback. Only nodes that the rollback puts at risk
+// use a slot, so that unrelated outages cannot keep a bad release in place. Every region has at least one slot.
 func (a *planner) rollbackSlots() slots {
 	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.kind.UsesManifest()}, map[fleet.RegionName]int{}
 	for _, n := range a.nodes {

@@ -14,14 +14,14 @@ import (
 type Request struct {
 	Group fleet.Group
 	Nodes []fleet.Node
-	// The rollout deploys Patch if it is not nil, the managed rules version Ruleset if it is not empty, and otherwise
-	// Release.
+	// Release, Patch and Ruleset select what to deploy. A non-nil Patch takes precedence, then a non-empty Ruleset (a
+	// managed rules version), then Release.
 	Release fleet.NodeRelease
 	Patch   *fleet.PatchPlan
 	Ruleset string
 	Policy  fleet.RolloutPolicy
-	// Owner is the requesting party; empty means the vendor. Only restricts the rollout to the given nodes; empty means
-	// all.
+	// Owner is the requesting party, or empty for the vendor. The Only field, if not empty, restricts the rollout to
+	// the listed nodes.
 	Owner fleet.Party
 	Only  []fleet.NodeID
 	// Seed determines the order of the nodes. The same seed yields the same plan.
@@ -149,8 +149,8 @@ func currentRuleset(q Request, _ fleet.Node) string {
 	return cmp.Or(q.Group.Rules().Release, fleet.BuiltIn)
 }
 
-// sortNodes shuffles nodes by the seed. Serving nodes in regions with other nodes come first, so that they are
-// preferred as the canary.
+// sortNodes orders nodes pseudorandomly, based on the seed. Serving nodes that are not alone in their region come
+// first, so that they are preferred as the canary.
 func (q Request) sortNodes(nodes []fleet.Node) {
 	size := map[fleet.RegionName]int{}
 	for _, n := range nodes {
@@ -235,8 +235,8 @@ func Ring(v State, g fleet.GroupName) int {
 	return max(v.Updates(g).Policy.Ring, v.UpdatePolicy(g).Ring)
 }
 
-// CheckPromotion returns ErrConflict unless r may be promoted from ring to the next. That requires r to be stable in
-// one of the ring's groups, or the ring to have no vendor-managed nodes.
+// CheckPromotion returns ErrConflict unless r may be promoted from ring to the next ring. Promotion is allowed if r is
+// stable in one of the ring's groups, or if the ring has no vendor-managed nodes.
 func CheckPromotion(v State, r fleet.ListedRelease, ring int) error {
 	if ring >= fleet.LastRing {
 		return fleet.NewError(fleet.ErrConflict, "version", "%s is already available to all rings", r)

@@ -21,8 +21,8 @@ func (s Snapshot) WaitReason(now time.Time) string {
 	return s.newPlanner(now).stallReason()
 }
 
-// trackStall pauses a rollout that has waited for its nodes longer than the hold timeout, because only an operator can
-// resolve that. since is the start of the current stall, or zero.
+// trackStall pauses a rollout that has waited for its nodes for longer than the hold timeout, because such a stall
+// needs an operator. since is the start of the current stall, or zero.
 func (a *planner) trackStall(since time.Time) {
 	reason := a.stallReason()
 	switch {

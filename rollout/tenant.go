@@ -47,8 +47,8 @@ type Evidence struct {
 	Restarted bool
 	// Panics counts the panics recovered while handling the tenant's requests.
 	Panics uint64
-	// BlockedHost is a host that no client can reach anymore. LockedOut counts its clients that had a request blocked
-	// that was clean before the change.
+	// BlockedHost is a host that no client can reach anymore. LockedOut counts the clients of that host whose requests
+	// are now blocked but would have passed before the change.
 	BlockedHost fleet.HostName
 	LockedOut   int
 	// Before and During are the tenant's traffic on the canary before and since the change.
@@ -202,8 +202,9 @@ func (g Group) evaluateChange(c fleet.TenantRollout, now time.Time) (s fleet.Rol
 	return s, max(0, e.From.Add(g.Bake).Sub(now))
 }
 
-// nextToStart returns the waiting changes to start now. Changes that need isolation alternate with the others, which
-// yield to them for at most two bake times.
+// nextToStart returns the waiting changes to start now. A change that needs isolation runs alone, so other changes are
+// held back until it has run. Once another change has waited for more than two bake times, the other changes start
+// first, unless an isolated change is already running.
 func (g Group) nextToStart(running, waiting []fleet.TenantRollout, now time.Time) []fleet.TenantRollout {
 	if slices.ContainsFunc(running, func(c fleet.TenantRollout) bool { return c.Isolated }) {
 		return nil

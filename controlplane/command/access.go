@@ -62,8 +62,8 @@ type (
 		Approve bool             `json:"approve"`
 		By      fleet.UserID     `json:"by"`
 	}
-	// ApprovalFinish records the outcome of an approved request that no other command marked as executed. The result is
-	// a fleet.Approval.
+	// ApprovalFinish records the outcome of an approved request. It is needed only if the request proposed no command
+	// that marked the approval as executed. The result is a fleet.Approval.
 	ApprovalFinish struct {
 		ID     fleet.ApprovalID `json:"id"`
 		Failed bool             `json:"failed,omitempty"`

@@ -12,8 +12,9 @@ type (
 	CertificateUpload struct {
 		Certificate fleet.CertificateRecord `json:"certificate"`
 	}
-	// CertificateRemove removes an uploaded certificate. A host that uses ACME keeps serving it until a replacement is
-	// issued. Otherwise it is deleted immediately. The result is a fleet.Certificate.
+	// CertificateRemove removes an uploaded certificate. A host that uses ACME keeps serving the certificate until a
+	// replacement is issued. For any other host, the certificate is deleted immediately. The result is a
+	// fleet.Certificate.
 	CertificateRemove struct {
 		Host       fleet.HostName `json:"host"`
 		Tenant     fleet.TenantID `json:"tenant"`
@@ -25,8 +26,8 @@ type (
 		Tenant     fleet.TenantID `json:"tenant"`
 		Generation uint64         `json:"generation"`
 	}
-	// CertificateRevoke schedules a certificate for revocation by its CA after it has been replaced, or immediately if
-	// Immediate is set. The result is a fleet.Certificate.
+	// CertificateRevoke schedules the revocation of a certificate at its CA. The revocation waits until the certificate
+	// has been replaced, unless Immediate is set. The result is a fleet.Certificate.
 	CertificateRevoke struct {
 		Host       fleet.HostName         `json:"host"`
 		Tenant     fleet.TenantID         `json:"tenant"`

@@ -24,8 +24,8 @@ func (MemberRetire) Type() Type { return TypeMemberRetire }
 
 type (
 	// SnapshotStage uploads one part of a snapshot ahead of ClusterRestore, because a snapshot can exceed the size of a
-	// log entry. Part 0 first deletes all staged parts, and does nothing else if Data is empty. It is not audited
-	// because staged parts have no effect.
+	// log entry. Part 0 first deletes all staged parts. A part with empty Data is not stored. The command is not
+	// audited because staged parts have no effect.
 	SnapshotStage struct {
 		Restore string `json:"restore"`
 		Seq     uint64 `json:"seq"`
@@ -79,8 +79,8 @@ type (
 	AuditArchive struct {
 		Segment fleet.AuditSegment `json:"segment"`
 	}
-	// AuditDrop deletes from the state the entries of the oldest segment that still has them. It is proposed once a
-	// majority of the members has stored the segment file.
+	// AuditDrop deletes a segment's entries from the state. The segment must be the oldest whose entries are still
+	// there. The command is proposed once a majority of the voters has stored the segment file.
 	AuditDrop struct {
 		From uint64 `json:"from"`
 	}

@@ -35,7 +35,8 @@ type (
 		ID   fleet.TenantID   `json:"id"`
 		Spec fleet.TenantSpec `json:"spec"`
 	}
-	// TenantDelete deletes a tenant together with its tokens and rules. The tenant must have no hosts.
+	// TenantDelete deletes a tenant and everything that it owns, such as users, tokens and rules. The tenant must have
+	// no hosts.
 	TenantDelete struct {
 		ID         fleet.TenantID `json:"id"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
@@ -108,8 +109,8 @@ type (
 	NodeReport struct {
 		ID       fleet.NodeID       `json:"id"`
 		Observed fleet.NodeObserved `json:"observed"`
-		// PartialManifests indicates that Observed lists only the manifest reports that changed. They make up most of a
-		// report, and usually at most one changes.
+		// PartialManifests reports whether Observed lists only the manifest reports that changed. Manifest reports make
+		// up most of a node report, and usually at most one of them changes.
 		PartialManifests bool `json:"partial_manifests,omitempty"`
 	}
 	// ManifestsAdvance advances each of the given manifests by one generation.

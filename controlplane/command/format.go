@@ -18,8 +18,8 @@ func (t Type) Format() int {
 // memberFormat returns the newest format that m has announced. Every member supports format 1.
 func memberFormat(m fleet.Member) int { return max(1, m.Format) }
 
-// CommonFormat returns the newest format that this build and all members support. If that is older than Format, it
-// also returns the members that support no newer one. An unreachable member counts with its last announcement.
+// CommonFormat returns the newest format that this build and all members support. If that format is older than Format,
+// it also returns the members that are limited to it. For an unreachable member, the last announced format is used.
 func CommonFormat(members []fleet.Member) (format int, older []fleet.MemberID) {
 	format = Format
 	for _, m := range members {
@@ -37,7 +37,8 @@ func CommonFormat(members []fleet.Member) (format int, older []fleet.MemberID) {
 }
 
 // CheckSupported returns fleet.ErrConflict unless all members support commands of type t. A proposer must call it
-// first, because a member halts on an entry that it cannot decode. members is not called for commands of format 1.
+// before proposing, because a member halts on an entry that it cannot decode. The members function is not called for
+// commands of format 1.
 func CheckSupported(t Type, members func() []fleet.Member) error {
 	required := t.Format()
 	if required == 1 {

@@ -7,12 +7,12 @@ import (
 )
 
 type (
-	// NodeRotate records a node's new key, authorized by its current key. A request that is signed by a superseded key
-	// and names a key other than the current one indicates a cloned identity and locks the node. The result is a
-	// fleet.Node, including any lock.
+	// NodeRotate records a node's new key. The request must be signed by the node's current key, unless it is a retry
+	// that names the current key as the new key. Any other request indicates a cloned identity and locks the node. The
+	// result is a fleet.Node, including any lock.
 	NodeRotate struct {
 		ID fleet.NodeID `json:"id"`
-		// From is the SPKI of the key that signed the request. SPKI is that of the new key.
+		// From is the SPKI of the key that signed the request. The SPKI field identifies the new key.
 		From     string    `json:"from"`
 		SPKI     string    `json:"spki"`
 		NotAfter time.Time `json:"not_after"`

@@ -14,8 +14,8 @@ type ReleaseWithdraw struct {
 // Type implements Body.
 func (ReleaseWithdraw) Type() Type { return TypeReleaseWithdraw }
 
-// NodeReleasesPut replaces the published TUF metadata and rolls back the groups that run managed rules that it no
-// longer lists. The proposer has verified the signatures, and every node verifies them again. The result is a
+// NodeReleasesPut replaces the published TUF metadata. Groups are rolled back if they run managed rules that the new
+// metadata does not list. The proposer has verified the signatures, and every node verifies them again. The result is a
 // release.Summary.
 type NodeReleasesPut struct {
 	// IfRevision is the revision being replaced, or 0 for the first publication.

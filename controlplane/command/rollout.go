@@ -72,7 +72,7 @@ type (
 	// supersedes it. The result is a fleet.NodeRollout without its nodes.
 	NodeRolloutStart struct {
 		Rollout fleet.NodeRollout `json:"rollout"`
-		// Supersede ends the group's other rollouts.
+		// Supersede ends the unfinished rollouts in the same queue of the group.
 		Supersede bool `json:"supersede,omitempty"`
 		// IgnoreFindings starts the rollout even if the release has open critical findings. The header must give a
 		// reason.

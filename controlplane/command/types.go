@@ -126,8 +126,8 @@ func describe[B any, P interface {
 	return descriptor{name: name, format: format, newBody: func() Body { return P(new(B)) }}
 }
 
-// commands describes every command. A command that is added after a release has the format after the last released
-// one, so that it is not proposed until all members support it.
+// commands describes every command. A new command must have a format that is higher than the last released format, so
+// that it is not proposed until all members support it.
 var commands = map[Type]descriptor{
 	TypeClusterInit:            describe[ClusterInit]("cluster_init", 1),
 	TypeMemberPut:              describe[MemberPut]("member_put", 1),

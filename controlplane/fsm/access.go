@@ -77,7 +77,8 @@ func (p *processor) userDelete(b *command.UserDelete) error {
 	return p.audit(b, "user/"+string(b.ID), before.Tenant, before, nil)
 }
 
-// preventLockout runs change and fails if it disables the last operator token that can manage users and tokens.
+// preventLockout runs change. It returns an error if the change leaves no valid operator token with
+// fleet.PermUsersWrite, although there was such a token before.
 func (p *processor) preventLockout(change func()) error {
 	had := p.hasAdminToken()
 	change()
@@ -308,8 +309,9 @@ func (p *processor) approvalDecide(b *command.ApprovalDecide) (any, error) {
 	return a, p.audit(b, "approval/"+string(a.ID), "", before, a)
 }
 
-// shareIntroducer reports whether two users could be the same person. The creator of a user's first token could have
-// kept it.
+// shareIntroducer reports whether one person could control both users. That is the case if one user introduced the
+// other, or a third user introduced both, directly or indirectly. An introducer creates a user's first token and could
+// have kept it.
 func (p *processor) shareIntroducer(a, b fleet.UserID) bool {
 	chain := p.introducers(a)
 	return slices.ContainsFunc(p.introducers(b), func(id fleet.UserID) bool { return slices.Contains(chain, id) })

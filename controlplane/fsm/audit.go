@@ -5,8 +5,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// auditArchive records a segment. The segment's hash is a hash of the chain and commits to all earlier entries, so they
-// need not be read here. Each member checks its entries against the digest when it writes the file, outside Apply.
+// auditArchive records a segment. It does not read all of the segment's entries, because the chain hash in the
+// checkpoint covers every earlier entry. Each member checks its entries against the segment's digest when it writes the
+// file, outside Apply.
 func (p *processor) auditArchive(b *command.AuditArchive) error {
 	s := b.Segment
 	if err := s.Validate(); err != nil {

@@ -61,7 +61,7 @@ func (p *processor) evictRivals(h fleet.Host) error {
 	return nil
 }
 
-// promoteClaims turns the claims that waited only for the deleted host into hosts.
+// promoteClaims turns waiting claims into hosts if the deleted host was the last host that overlapped them.
 func (p *processor) promoteClaims(deleted fleet.Host) {
 	for _, c := range p.tx.RivalClaims(deleted) {
 		if len(p.tx.RivalHosts(c)) > 0 {

@@ -102,8 +102,8 @@ func (p *processor) joinTokenPut(b *command.JoinTokenPut) (any, error) {
 	return t.JoinToken, p.audit(b, "join_token/"+string(t.ID), "", nil, t.JoinToken)
 }
 
-// consumeJoinToken marks a join token as used. The proposer has verified the secret, and this guarantees that only one
-// use succeeds.
+// consumeJoinToken marks a join token as used. The proposer has already verified the secret. The check here ensures
+// that only one of several concurrent uses succeeds.
 func (p *processor) consumeJoinToken(id fleet.TokenID, kind fleet.JoinKind, usedBy string) (fleet.JoinTokenRecord, error) {
 	t, ok := p.tx.JoinToken(id)
 	switch {

@@ -212,7 +212,7 @@ func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error)
 		p.revokeSuperseded(before.Certificate)
 	}
 	p.tx.PutCertificate(c)
-	p.deleteOrders(c.Host) // the certificate replaces the finished order
+	p.deleteOrders(c.Host) // also deletes the finished order
 	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, exists),
 		c.Certificate)
 }

@@ -45,6 +45,8 @@ func checkIdempotencyKey(o *command.IdempotencyKey) error {
 	return nil
 }
 
+// storeIdempotencyKey stores a key with its response and evicts the caller's oldest keys to stay within the limits. Seq
+// and Bytes are running totals per caller, so the usage is the difference between the newest and the oldest record.
 func (p *processor) storeIdempotencyKey(o *command.IdempotencyKey, obj any) error {
 	response, err := marshalOrNil(obj)
 	if err != nil {

@@ -91,7 +91,8 @@ func (p *processor) reconcileIntegrations() {
 		if !ok {
 			p.tx.PutIntegrationProgress(fleet.IntegrationProgress{ID: i.ID, Tenant: i.Tenant, From: p.header.Time})
 		}
-		if i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID) { // requested before the snapshot
+		// do not repeat a replay that was restored from the snapshot
+		if i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID) {
 			i.Replay = nil
 			p.tx.PutIntegration(i)
 		}

@@ -98,7 +98,8 @@ func (p *processor) reserveRolloutSlot(all []fleet.NodeRollout) error {
 		"the limit of %d queued or running rollouts of the group is reached: abort some first", len(all))
 }
 
-// transientStates are not audited because the preceding or following state carries the same information.
+// transientStates lists the states whose automatic entry is not audited, because the audit entry of the preceding or
+// following state carries the same information.
 var transientStates = []fleet.NodeRolloutState{
 	fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutRollingBack,
 }

@@ -34,8 +34,8 @@ func (p *processor) releaseWithdraw(b *command.ReleaseWithdraw) (any, error) {
 	return w, p.audit(b, "release/ruleset/"+r.Version, "", auditedWithdrawal{Release: r}, after)
 }
 
-// rollBackGroups removes the managed rules that are no longer deployable from the groups that run them or are rolling
-// them out, and returns those groups. before is the previously published record.
+// rollBackGroups rolls back the groups that run or are rolling out managed rules that are no longer deployable. It
+// returns the affected groups. The before argument is the previously published release list.
 func (p *processor) rollBackGroups(before release.Published) (affected []fleet.Group) {
 	published, _ := p.tx.NodeReleases()
 	for _, g := range p.tx.Groups() {

@@ -34,8 +34,9 @@ func (p *processor) snapshotStage(b *command.SnapshotStage) error {
 	return nil
 }
 
-// clusterRestore replaces the desired state with that of a snapshot. It preserves members, node enrollments and
-// revocations, API access, cluster keys, issued labels, newer certificates and the audit log.
+// clusterRestore replaces the desired state with that of a snapshot. Tables that package state marks as preserved keep
+// their rows, including members, nodes, API access, cluster keys and the audit log. See mergeSnapshot for the objects
+// that are merged.
 func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	cluster, _ := p.tx.Cluster()
 	if staged := p.tx.StagedParts(b.Restore); staged != b.Parts || staged == 0 {
@@ -80,7 +81,8 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	return rec, p.audit(b, fmt.Sprintf("cluster/%s", cluster.ID), "", cluster.Cluster, rec)
 }
 
-// mergeSnapshot replaces the desired state with that of a snapshot, and merges groups, certificates, labels and releases.
+// mergeSnapshot replaces the desired state with that of a snapshot. Existing groups, newer certificates, issued labels
+// and the published release list survive the restore.
 func (p *processor) mergeSnapshot(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
 	for _, t := range p.tx.Tenants() {
@@ -115,9 +117,9 @@ func (p *processor) mergeSnapshot(from *state.View) {
 	p.restoreLabels()
 }
 
-// mergeGroup preserves the parts of a group that a restore must not roll back. The group survives because its nodes
-// still exist. Its candidate managed rules stay because rollouts are not restored. Its form and owner stay because they
-// determine who owns the nodes.
+// mergeGroup preserves the parts of a group that a restore must not roll back. A group that is missing from the
+// snapshot is kept, because its nodes still exist. The managed rules under test are kept, because a restore leaves
+// their rollout running. The form and owner are kept, because they determine who owns the nodes.
 func (p *processor) mergeGroup(current fleet.Group) {
 	g, ok := p.tx.Group(current.Name)
 	if !ok {

@@ -26,9 +26,9 @@ func (p *processor) canaryPolicyPut(b *command.CanaryPolicyPut) (any, error) {
 	return c, p.audit(b, "canary/"+string(c.Group), "", orNil(before, ok), c)
 }
 
-// stageRules must be called before a tenant's rules change. It saves the current rules, which nodes keep running until
-// the canary has passed. If the tenant serves no traffic or its group has no canary, nothing is saved and the change
-// reaches all nodes directly.
+// stageRules saves a tenant's current rules and must be called before they change. Nodes keep running the saved rules
+// until the change has passed the canary. If the tenant serves no traffic or its group has no canary, nothing is saved
+// and the change reaches all nodes directly.
 func (p *processor) stageRules(id fleet.TenantID) {
 	if r, ok := p.stageChange(id, fleet.ManifestRuleset); ok {
 		p.tx.PutTenantRollout(r)
@@ -58,7 +58,7 @@ func (p *processor) stageHost(before fleet.Host, spec fleet.HostSpec) {
 }
 
 // bypassesCanary reports whether a change of origins must reach all nodes at once. Resolved Consul services and origin
-// client certificates follow the current spec, so the previous origins would lose them.
+// client certificates are stored only for the current spec, so nodes could not keep using the previous origins.
 func (p *processor) bypassesCanary(before fleet.Host, spec fleet.HostSpec) bool {
 	return !reflect.DeepEqual(before.Spec.Origins, spec.Origins) &&
 		(slices.ContainsFunc(slices.Concat(before.Spec.Origins, spec.Origins), fleet.Origin.IsConsul) ||

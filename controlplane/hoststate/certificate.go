@@ -115,9 +115,9 @@ func isHandshakeFailure(c fleet.Condition) bool {
 
 // Deployment is the progress of deploying a certificate or a challenge response to a host's nodes.
 type Deployment struct {
-	// Published reports that the committed manifest of the host's group includes it.
+	// Published reports whether the committed manifest of the host's group includes the certificate or response.
 	Published bool
-	// Edges is the number of nodes in DNS. Laggards lists those that have not acknowledged it.
+	// Edges is the number of nodes in DNS. Laggards lists those that have not acknowledged the manifest.
 	Edges    int
 	Laggards []string
 }

@@ -55,8 +55,8 @@ func selectChallenge(f fleet.DNSFinding) fleet.ChallengeType {
 	return ""
 }
 
-// dnsCondition converts a verdict to a condition. A wrong record is waiting if it was never correct, and false
-// otherwise.
+// dnsCondition converts a verdict to a condition. If the record is wrong, the state is ConditionWaiting until the
+// record has been correct once, and ConditionFalse after that.
 func dnsCondition(old fleet.Condition, v fleet.DNSVerdict) fleet.Condition {
 	if v.OK {
 		return fleet.Condition{State: fleet.ConditionTrue}

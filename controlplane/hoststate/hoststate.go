@@ -39,7 +39,8 @@ type Plan struct {
 	Wake time.Time
 }
 
-// isDue reports whether the time when has been reached. If not, it ensures that Wake is no later than that.
+// isDue reports whether when is at or before now. If it is later, isDue moves Wake forward to when, unless Wake is
+// already earlier.
 func (p *Plan) isDue(when, now time.Time) (due bool) {
 	if !when.After(now) {
 		return true
@@ -73,7 +74,8 @@ func Decide(f Facts, s Schedule) (fleet.HostObserved, Plan) {
 	switch {
 	case f.Cert == nil && (!isPlainHTTP(f) || ServesPlainHTTP(o) || !IsOwnershipProven(o)) || verified:
 	case !f.Edges.Complete():
-		// Node reports wake the loop. This timer covers a bundle that this member derives shortly after the manifest.
+		// Node reports wake the loop. Also poll, because this member may derive the bundle only after its manifest is
+		// committed.
 		p.isDue(f.Now.Add(s.scaled(handshakeRetryInterval)), f.Now)
 	case f.Cert == nil:
 	default:
@@ -166,8 +168,8 @@ func equalConditions(a, b fleet.Condition) bool {
 		a.Since.Equal(b.Since) && a.NextCheck.Equal(b.NextCheck)
 }
 
-// updateCondition returns c as the successor of old. It preserves Since if the state and reason are unchanged, and
-// fills in the default action for the reason code.
+// updateCondition returns c as the successor of old. It preserves Since if the state and reason are unchanged, or if an
+// unknown condition becomes waiting. It also fills in the default action for the reason code.
 func updateCondition(old, c fleet.Condition, now time.Time) fleet.Condition {
 	if m, ok := Lookup(c.Reason); ok && c.Action == "" && m.Responsible != fleet.ResponsibleNone {
 		c.Action = m.Action

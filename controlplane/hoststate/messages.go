@@ -7,8 +7,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Message documents a reason code. A condition's message and action name the specific records. If it has no action,
-// Action is the default.
+// Message documents a reason code in general terms. The message and action of a fleet.Condition name the specific
+// records. Action is the default for a condition that has no action.
 type Message struct {
 	Code string
 	// Description explains the situation. Action is the fix, to be made by Responsible.

@@ -13,7 +13,8 @@ type Transition struct {
 	When string
 }
 
-// Transitions lists the allowed phase changes. A host takes one at a time, whatever the facts are.
+// Transitions lists the allowed phase changes. Decide makes at most one transition per call, even if the facts imply a
+// phase that is several transitions away.
 var Transitions = []Transition{
 	{fleet.PhaseClaimed, fleet.PhasePendingDNS, "the DNS check failed"},
 	{fleet.PhaseClaimed, fleet.PhasePreflight, "the first DNS check passed"},

@@ -47,8 +47,8 @@ func AdjustForUpstreamCDN(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding
 	return f
 }
 
-// expiryNotice returns the most recent expiry notice for c as a time before expiry, or zero if there was none, and the
-// time of the next notice.
+// expiryNotice returns the entry of fleet.ExpiryNotices that c has most recently reached, or zero if it has reached
+// none. It also returns the time of the next notice, or the expiry time if no notice is left.
 func expiryNotice(c *fleet.Certificate, now time.Time) (last time.Duration, next time.Time) {
 	next = c.NotAfter
 	for _, before := range fleet.ExpiryNotices { // longest first

@@ -72,7 +72,7 @@ func (v *View) TokensOf(owner fleet.UserID) []fleet.TokenRecord {
 	return slices.DeleteFunc(v.scopeTokens(tenant), func(t fleet.TokenRecord) bool { return t.Owner != owner })
 }
 
-// ServiceTokens counts the tokens in a scope that have no owner.
+// ServiceTokens counts a tenant's service tokens, which have no owner. The empty tenant selects the vendor's tokens.
 func (v *View) ServiceTokens(tenant fleet.TenantID) int {
 	n := 0
 	for _, t := range v.scopeTokens(tenant) {

@@ -120,7 +120,7 @@ func (t *Tx) DeleteOriginCert(h fleet.HostName, origin string) {
 	del(t, OriginCerts, indexID, string(h), origin)
 }
 
-// StorageLock returns a lock. A lock whose lease has expired is free.
+// StorageLock returns a lock, even if its lease has expired.
 func (v *View) StorageLock(name string) (fleet.StorageLock, bool) {
 	return get[fleet.StorageLock](v, StorageLocks, indexID, name)
 }

@@ -110,8 +110,8 @@ func (v *View) HostsInRegions() []fleet.Host { return list[fleet.Host](v, Hosts,
 
 const indexBase = "base"
 
-// baseIndex orders claims by the reversed base of their names. The prefix baseKey(n) selects the claims at or below n,
-// and baseKey(n)+"\x00" those at n.
+// baseIndex orders claims by the reversed base of their names. The prefix baseKey(n) selects the claims for n and its
+// subdomains. The prefix baseKey(n)+"\x00" excludes the subdomains.
 type baseIndex struct{ reversedName }
 
 func baseKey(n fleet.HostName) string { return reversed(n.Base()) + "." }
@@ -188,8 +188,8 @@ func withoutTenant(hosts []fleet.Host, t fleet.TenantID) []fleet.Host {
 	return slices.DeleteFunc(hosts, func(h fleet.Host) bool { return h.Tenant == t })
 }
 
-// Contested reports whether h is unproven and overlaps another tenant's waiting claim. Nodes forward no HTTP-01
-// validation to the origin of a contested host, because the name may be the other tenant's.
+// Contested reports whether h is unproven and overlaps another tenant's waiting claim. Nodes do not forward HTTP-01
+// validation requests to the origin of a contested host, because the name may belong to the other tenant.
 func (v *View) Contested(h fleet.Host) bool { return h.Unproven() && len(v.RivalClaims(h)) > 0 }
 
 // HostOrigins returns the resolved instances of a host's Consul services.

@@ -49,7 +49,7 @@ func (v *View) NotEncryptedWith(kek string) Secrets {
 	}
 	for e := range rows[fleet.Entry](v.txn.Get(string(Entries), indexID)) {
 		var encrypted fleet.Sealed
-		// an unencrypted value is left for its reader to report
+		// Skip a value that cannot be decoded. The code that reads the entry reports the error.
 		if fleet.DecodeStrict(e.Value, &encrypted) == nil && other(encrypted.Key) {
 			s.Entries = append(s.Entries, e)
 		}

@@ -17,8 +17,8 @@ type StagedPart struct {
 	Data    []byte `json:"data"`
 }
 
-// Statement returns the signed statement of the current incarnation. It is nil in the first incarnation, which needs
-// none.
+// Statement returns the signed statement of the current incarnation. It returns nil in the first incarnation and in an
+// incarnation that was started without a statement.
 func (v *View) Statement() *fleet.SignedIncarnation {
 	c, _ := v.Cluster()
 	rec, _ := v.Incarnation(c.Incarnation)

@@ -8,8 +8,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// ManagedBundle returns the managed rules releases that the nodes of a group run. Groups on the built-in rules also get
-// a bundle, so that their nodes learn of withdrawals. It reports false if nothing has been published.
+// ManagedBundle returns the bundle of managed rules for the nodes of a group. Groups on the built-in rules also get a
+// bundle, so that their nodes learn of withdrawals. It reports false if nothing has been published and the group has no
+// managed rules settings.
 func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 	p, _ := v.NodeReleases()
 	if g.Ruleset == nil && p.Metadata == "" {

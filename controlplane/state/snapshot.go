@@ -65,7 +65,7 @@ type snapshotWriter struct {
 	w   *bufio.Writer
 	sum hash.Hash
 	n   int64
-	// buf holds the current row, which is encoded by rows.
+	// buf holds the current row. The rows encoder writes to it.
 	buf  bytes.Buffer
 	rows *json.Encoder
 }

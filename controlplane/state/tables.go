@@ -32,7 +32,7 @@ const (
 	Certificates Table = "certificates"
 	// Entries holds the ACME client's storage.
 	Entries Table = "entries"
-	// Audit holds the audit entries that are not archived yet.
+	// Audit holds the recent audit entries. Older entries are only in segment files.
 	Audit           Table = "audit"
 	IdempotencyKeys Table = "idempotency_keys"
 	// Origins holds the resolved instances of Consul origins.
@@ -88,8 +88,8 @@ const (
 	// ReleaseFindings holds the known vulnerabilities of releases.
 	ReleaseFindings Table = "release_findings"
 	Incidents       Table = "incidents"
-	// Claims holds hosts that wait because they overlap another tenant's row in Hosts. They never
-	// reach nodes, DNS or a CA.
+	// Claims holds the waiting claims: hosts that overlap another tenant's row in Hosts. They are not sent to nodes,
+	// served in DNS or submitted to a CA.
 	Claims Table = "claims"
 )
 

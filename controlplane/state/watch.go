@@ -145,7 +145,7 @@ type Reads struct {
 }
 
 // missedRead is a lookup that found nothing. Its watch channel also fires for neighboring keys, or for the whole table
-// if there are none, so ChangedIn repeats the lookup before it reports a change.
+// if the key has no neighbors. ChangedIn therefore repeats the lookup before it reports a change.
 type missedRead struct {
 	table   Table
 	index   string

@@ -27,8 +27,8 @@ type Options struct {
 	// Voters lists the voting members. Inventory returns the digests of the segments that a member has on disk.
 	Voters    func() []fleet.MemberID
 	Inventory func(ctx context.Context, m fleet.MemberID) (map[fleet.Digest]bool, error)
-	// Retain is the number of entries to keep in the state. The default is 10,000. A segment has a tenth of that, up to
-	// 1,000.
+	// Retain is the number of entries to keep in the state. The default is 10,000. A segment holds Retain/10 entries,
+	// but at most 1,000.
 	Retain int
 	// Checkpoint is the maximum time that an entry stays unsigned. The default is 15 minutes.
 	Checkpoint time.Duration
@@ -119,7 +119,8 @@ func (l *Loop) archive(ctx context.Context) error {
 // segmentSize returns the number of entries per segment.
 func (l *Loop) segmentSize() int { return min(max(l.o.Retain/10, 1), fleet.MaxAuditSegment) }
 
-// nextSegment returns the entries of the next segment, or nil if they reach neither the count nor the size limit.
+// nextSegment returns the entries of the next segment. It returns nil until the unarchived entries fill a segment, by
+// count or by size.
 func (l *Loop) nextSegment(v *state.View) []fleet.AuditEntry {
 	var entries []fleet.AuditEntry
 	bytes := 0

@@ -66,7 +66,7 @@ func caBudget(v *state.View, directory string, limits Limits, now time.Time) api
 	return out
 }
 
-// domainBudgets counts the first-time certificates of each registered domain in the past week.
+// domainBudgets returns the registered domains with the most certificates in the past week. Renewals are not counted.
 func domainBudgets(v *state.View, directory string, limit int, now time.Time) []apiv1.NamedBudget {
 	used := map[string]int{}
 	for c := range v.Certificates() {

@@ -249,7 +249,8 @@ func (l *Loop) updateCAState(ctx context.Context, ca *CA, o fleet.OrderRecord, e
 		if p.RetryAfter <= 0 || isDomainLimit(o.Host, p) || !until.After(a.RateLimitedUntil) {
 			return nil
 		}
-		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: truncateProblem(p)} // the CA is reachable
+		// also clears any outage, because the CA responded
+		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: truncateProblem(p)}
 	case p != nil && p.Reason() == fleet.ReasonCAUnavailable:
 		if a.IsUnavailable() && now.Before(a.RetryAfter) {
 			return nil // already backing off
@@ -351,7 +352,7 @@ func rateLimited(until time.Time, format string, args ...any) *deferral {
 }
 
 // CountedUntil returns when c stops counting against its domain's limit at the given CA, or the zero time if it does
-// not count. The window starts with the host's first certificate, regardless of renewals.
+// not count. The window starts when the host's first certificate was stored. Renewals do not extend it.
 func CountedUntil(c fleet.Certificate, directory string, now time.Time) time.Time {
 	if at := c.CreatedAt.Add(fleet.CertificateWindow); c.CA == directory && now.Before(at) {
 		return at
@@ -359,8 +360,8 @@ func CountedUntil(c fleet.Certificate, directory string, now time.Time) time.Tim
 	return time.Time{}
 }
 
-// CountIssued counts the first certificates that a CA issued for a registered domain in the last week. If the count has
-// reached limit, it also returns when the oldest certificate leaves the window.
+// CountIssued counts the certificates that a CA issued for a registered domain in the last week, excluding renewals. If
+// the count has reached limit, it also returns when the oldest certificate leaves the window.
 func CountIssued(v *state.View, directory, domain string, now time.Time, limit int) (n int, availableAt time.Time) {
 	count := func(h fleet.HostName) {
 		c, ok := v.Certificate(h)
@@ -369,7 +370,6 @@ func CountIssued(v *state.View, directory, domain string, now time.Time, limit i
 			return
 		}
 		n++
-		// The oldest certificate leaves the window first.
 		if availableAt.IsZero() || at.Before(availableAt) {
 			availableAt = at
 		}
@@ -404,7 +404,8 @@ func (l *Loop) saveFunc(ca *CA, o fleet.OrderRecord) func(context.Context, bool,
 }
 
 // preflight checks for problems that would fail validation, because the CA counts failed validations against its rate
-// limits. If the CA's directory cannot be read, the order proceeds anyway, so that the user sees the CA's error.
+// limits. If the CA's identity cannot be fetched, the checks run without it, so that the order can proceed and report
+// the CA's error.
 func (l *Loop) preflight(
 	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca *CA,
 ) fleet.DNSVerdict {

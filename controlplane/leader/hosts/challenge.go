@@ -32,8 +32,8 @@ type Challenges struct {
 	// AckTimeout is how long nodes have to acknowledge a response. Slower nodes are excluded from the host's DNS
 	// answers until the challenge ends. The default is 3 s.
 	AckTimeout time.Duration
-	// Settle is the time that followers get to apply a DNS change before the CA may query them. The default is 500 ms,
-	// several times the delay with which followers learn of a commit.
+	// Settle is how long to wait for followers to apply a DNS change before the CA may query them. The default is 500
+	// ms, which is several times the usual replication delay.
 	Settle time.Duration
 	// Servers lists the published name servers other than the members, as IP:port. The CA may query them, so validation
 	// of a DNS-01 challenge starts only after they serve the response.
@@ -100,7 +100,9 @@ func (c *Challenges) CleanUp(ctx context.Context, ch fleet.Challenge) error {
 	return nil
 }
 
-// barrier waits until every node in the host's DNS answers has the response. It excludes late nodes from DNS.
+// barrier waits until every node in the host's DNS answers has acknowledged the response. After AckTimeout, it excludes
+// the late nodes from DNS and waits again. It returns fleet.ErrTimeout if the response is not published, if too many
+// nodes are late to exclude them, or if the second wait times out.
 func (c *Challenges) barrier(ctx context.Context, ch fleet.Challenge) error {
 	limit := c.AckTimeout
 	if limit == 0 {
@@ -163,8 +165,8 @@ func (c *Challenges) awaitAcks(ctx context.Context, ch fleet.Challenge, limit ti
 	}
 }
 
-// withdraw deletes a host's remaining challenges after an attempt. They can be left over from a previous leader if the
-// CA had already validated them.
+// withdraw deletes a host's remaining challenges after an attempt. A challenge remains if a previous leader published
+// it and the CA validated it before this leader resumed the order.
 func (c *Challenges) withdraw(ctx context.Context, h fleet.HostName) error {
 	for _, ch := range c.State.Read().Challenges() {
 		if ch.Host != h {

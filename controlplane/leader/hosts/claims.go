@@ -29,7 +29,7 @@ func applyResults(h fleet.Host, results []result) (_ fleet.Host, checked bool) {
 // decideClaim plans the DNS checks of a waiting claim. It returns the next wake time, if any, and the change to commit.
 func (r *run) decideClaim(h fleet.Host, results []result, checkNow bool, now time.Time) (time.Time, commit) {
 	if !h.Unproven() {
-		return time.Time{}, nil // it becomes a host when the hosts that it evicted are gone
+		return time.Time{}, nil // a proven claim becomes a host once the evicted hosts are deleted
 	}
 	h, checked := applyResults(h, results)
 	if checked && isExpired(h, now) {
@@ -50,7 +50,7 @@ func (r *run) decideClaim(h fleet.Host, results []result, checkNow bool, now tim
 	}
 }
 
-// isExpired reports whether h is past its deadline and the latest observation has no proof either.
+// isExpired reports whether the claim of h has expired and the latest observation does not prove ownership.
 func isExpired(h fleet.Host, now time.Time) bool {
 	return h.ClaimExpired(now) && !hoststate.IsOwnershipProven(h.Observed)
 }

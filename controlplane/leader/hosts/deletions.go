@@ -18,8 +18,8 @@ import (
 const (
 	// deletionMinInterval is the minimum time between passes, because node reports change the state constantly.
 	deletionMinInterval = 500 * time.Millisecond
-	// deletionPollInterval is the time between passes without a state change. A member derives a bundle shortly after
-	// its manifest is committed.
+	// deletionPollInterval is the time between passes while a deletion waits for nodes. Polling is needed because a
+	// member may derive a bundle only after its manifest is committed.
 	deletionPollInterval = time.Second
 	// deletionIdleInterval is the time between passes while no host is being deleted.
 	deletionIdleInterval = time.Minute
@@ -112,8 +112,8 @@ type bundleHosts struct {
 	err     error
 }
 
-// servingNodes returns the live nodes that may still serve h. These are all live nodes while a current bundle contains
-// h or no manifest exists, and otherwise those that have not acknowledged the current manifests.
+// servingNodes returns the live nodes that may still serve h. If a current bundle contains h or a manifest is missing,
+// it returns all live nodes of the group. Otherwise it returns those that have not acknowledged the current manifests.
 func (p *deletionPass) servingNodes(h fleet.Host) ([]string, error) {
 	t, ok := p.view.Tenant(h.Tenant)
 	if !ok {

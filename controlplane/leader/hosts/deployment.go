@@ -25,7 +25,8 @@ import (
 // deployment is the progress of distributing a certificate or challenge to the nodes of a host.
 type deployment struct {
 	hoststate.Deployment
-	// edges holds the addresses of the nodes, and late the nodes that have not acknowledged it.
+	// edges holds the addresses of the host's nodes in DNS. late lists the nodes that have not acknowledged the
+	// deployment.
 	edges []netip.Addr
 	late  []fleet.NodeID
 	nodes []fleet.Node
@@ -54,8 +55,8 @@ func newInspector(fetch bundle.Fetch) *inspector {
 	return &inspector{fetch: fetch, index: map[fleet.GroupName]*bundle.Index{}, cache: map[fleet.TenantID]cachedBundle{}}
 }
 
-// certsDeployment reports which nodes of h have a certificate bundle that satisfies has. A bundle that is missing
-// because the manifest has just advanced counts as unpublished, and the next state change triggers another check.
+// certsDeployment reports which nodes of h have a certificate bundle that satisfies has. The bundle may be missing
+// because the manifest has just advanced. It then counts as unpublished, and the caller must check again later.
 func (i *inspector) certsDeployment(v *state.View, h fleet.Host, now time.Time, has func(bundleContent) bool) *deployment {
 	t, ok := v.Tenant(h.Tenant)
 	if !ok {
@@ -173,8 +174,8 @@ func NewHandshake(roots *x509.CertPool, port uint16) func(context.Context, fleet
 }
 
 // tryEdges calls try until handshakeEdges addresses have succeeded, and returns the first failure. It skips addresses
-// to which this member has no route, such as IPv6 addresses on an IPv4-only network, and reports them only if no
-// address is routable.
+// to which this member has no route, such as IPv6 addresses on an IPv4-only network. A routing error is returned only
+// if no address is routable.
 func tryEdges(edges []netip.Addr, try func(netip.Addr) error) error {
 	verified, unroutable := 0, error(nil)
 	for _, a := range edges {

@@ -159,7 +159,7 @@ func (l *Loop) CheckDNS(h fleet.HostName) { l.requestCheck(checkRequest{h, false
 func (l *Loop) requestCheck(p checkRequest) {
 	select {
 	case l.checks <- p:
-	default: // the queue is full, and the regular check follows soon
+	default: // the queue is full, so leave the host to its next scheduled check
 	}
 }
 

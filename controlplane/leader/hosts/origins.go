@@ -287,7 +287,8 @@ func (r originResolver) resolveService(
 	return next
 }
 
-// condition returns the condition of a resolved service.
+// condition returns the condition of a resolved service. kept is true if Consul returned no usable instance, so that
+// next holds only previous instances. excess is the number of usable instances beyond fleet.MaxInstances.
 func (r originResolver) condition(
 	c fleet.ConsulOrigin, a serviceResult, next, prev fleet.ResolvedOrigin, kept bool, excess int,
 ) fleet.Condition {

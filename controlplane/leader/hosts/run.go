@@ -158,7 +158,7 @@ func (r *run) scheduleAll(v *state.View) {
 	}
 }
 
-// markWaiting marks the hosts that wait for acknowledgments from nodes.
+// markWaiting schedules the hosts that wait for acknowledgments from nodes for the next step.
 func (r *run) markWaiting() {
 	for _, h := range slices.Sorted(maps.Keys(r.checkSchedule.waiting)) {
 		r.checkSchedule.mark(h)

@@ -53,8 +53,8 @@ type scheduleEntry struct {
 	wake time.Time
 	// index is the position in the heap, or -1.
 	index int
-	// marked is set while the entry is in the marked list, checkDNS requests an immediate DNS check, and retryOrder an
-	// immediate attempt of the order.
+	// marked is set while the entry is in the marked list. checkDNS requests an immediate DNS check. retryOrder
+	// requests an immediate attempt of the order.
 	marked, checkDNS, retryOrder bool
 }
 
@@ -189,8 +189,8 @@ func (d *dueHeap) Pop() any {
 type jobClass int
 
 const (
-	// classRenewal and classOrder are order attempts for hosts with and without a certificate. They share a separate
-	// worker pool.
+	// classRenewal covers order attempts for hosts with a certificate, and classOrder those for hosts without. The two
+	// classes share a worker pool that is separate from the other classes.
 	classRenewal jobClass = iota
 	classOrder
 	// classFresh covers handshakes and DNS checks of records that are being set up.
@@ -220,8 +220,8 @@ func classOf(o fleet.HostObserved, now time.Time, s hoststate.Schedule) jobClass
 // queues holds the waiting jobs by class and tracks the running jobs. Per-class limits prevent starvation.
 type queues struct {
 	waiting [numClasses]*fairQueue
-	// limits caps the running jobs per class. In addition, workers caps all order attempts and lookups caps all other
-	// jobs.
+	// limits caps the running jobs per class. In addition, the workers field caps all order attempts together, and the
+	// lookups field caps all other jobs together.
 	limits  [numClasses]int
 	workers int
 	lookups int

@@ -68,7 +68,8 @@ type Loop struct {
 	o         Options
 	delivered metric.Int64Counter
 	notices   chan fleet.Event
-	// barrier carries requests to offer all events that the store has announced so far. Run closes each when it is done.
+	// barrier carries the workers' requests to drain the subscription. Run passes all events that the store has
+	// announced so far to the workers, and then closes the request's channel.
 	barrier chan chan struct{}
 }
 
@@ -301,7 +302,7 @@ func batchID(k integrationKey, replay string, evs []fleet.Event) string {
 	return "msg_" + hex.EncodeToString(sum[:16])
 }
 
-// cursorsOf returns the cursors that follow the given positions.
+// cursorsOf returns one cursor per boot, at the highest sequence number among the given positions.
 func cursorsOf(positions []events.Position) []fleet.IntegrationCursor {
 	last := map[boot]fleet.IntegrationCursor{}
 	for _, p := range positions {

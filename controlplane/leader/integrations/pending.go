@@ -124,7 +124,9 @@ func (p *pending) take(n int, now time.Time, settled map[boot]uint64) []events.P
 	return out
 }
 
-// available returns how many events may be taken, given that all events up to through are settled.
+// available returns how many events may be taken, given that all sequence numbers up to through are settled. If the
+// queue has been blocked for gapTimeout, all of its events become available, and the missing sequence numbers are
+// recorded as gaps.
 func (q *bootQueue) available(through uint64, now time.Time) int {
 	n := 0
 	for n < len(q.events) && q.events[n].seq <= through {

@@ -47,11 +47,12 @@ type worker struct {
 	limit int
 	// skipped counts the events that were rejected individually since the last successful delivery.
 	skipped int
-	// notBefore is the earliest time of the next delivery, regardless of the last outcome.
+	// notBefore is the earliest time of the next delivery. It enforces chatInterval after both successes and failures.
 	notBefore time.Time
 
 	mu sync.Mutex
-	// progress includes uncommitted changes. Those changes are accumulated in changed.
+	// progress is the current progress, including uncommitted changes. changed accumulates only the uncommitted
+	// changes.
 	progress fleet.IntegrationProgress
 	changed  fleet.IntegrationAdvance
 	dirty    bool
@@ -88,8 +89,8 @@ func (w *worker) signal() {
 	}
 }
 
-// offer adds the position of an event that was just stored. While earlier events may be missing, it leaves the event to
-// catchUp, because delivering it first would move the cursor past them.
+// offer adds the position of an event that was just stored. If earlier events may be missing from pending, the event is
+// left for catchUp to find. Delivering it first would move the cursor past the earlier events.
 func (w *worker) offer(at events.Position) {
 	w.mu.Lock()
 	if !w.behind && w.pending.n < maxPending {
@@ -347,7 +348,9 @@ func (b *batch) fill(i fleet.IntegrationRecord, evs []fleet.Event, replay string
 		len(b.events), replay != ""
 }
 
-// catchUp reads the positions of events that were not offered from the store.
+// catchUp scans the store for events that are missing from pending, and adds their positions. It scans only if the
+// worker is behind and pending is empty. If a scan stops at maxPending, the positions within maxTimeSkew of its end are
+// left for the next scan, because events with lower sequence numbers may follow them.
 func (w *worker) catchUp(ctx context.Context) error {
 	w.mu.Lock()
 	scan, from := w.behind && w.pending.n == 0, w.progress.From
@@ -433,7 +436,8 @@ func result(o delivery.Outcome) string {
 	return "failed"
 }
 
-// isPayloadRejection reports whether an HTTP status blames the events, so that other events may still be accepted.
+// isPayloadRejection reports whether an HTTP status means that the receiver rejected the content of the batch. Other
+// events may still be accepted.
 func isPayloadRejection(status int) bool {
 	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
 		status == http.StatusUnprocessableEntity

@@ -23,7 +23,7 @@ import (
 const (
 	// epochMinInterval is the minimum time between passes, because node reports change the state constantly.
 	epochMinInterval = 250 * time.Millisecond
-	// epochRetryInterval is the delay before a rotation is retried after a member was too old to support it.
+	// epochRetryInterval is the delay before a rejected rotation is retried.
 	epochRetryInterval = time.Minute
 )
 

@@ -2,11 +2,12 @@
 // a group and kind differs from the committed manifest, the loop commits the next generation and publishes it to the
 // nodes.
 //
-// While a canary tests tenant changes, it has separate manifests one generation ahead of its group's, so it runs the
-// right content regardless of the order in which they arrive. Afterward, the group's next manifest is newer than both,
-// even if its content is unchanged.
+// While a canary tests tenant changes, it gets separate manifests with a higher generation than those of its group. It
+// therefore runs the right content regardless of the order in which manifests arrive. After the test, the group gets a
+// new manifest that supersedes both, even if its content is unchanged.
 //
-// Package blobs derives the content and package bus transports it. Lost messages are harmless because nodes also poll.
+// Package blobs derives the content, and package bus transports the manifests. Lost messages are harmless because nodes
+// also poll.
 package manifests
 
 import (
@@ -134,8 +135,8 @@ func canariesOf(v *state.View) map[fleet.GroupName]fleet.NodeID {
 	return nodes
 }
 
-// publishChanged publishes the manifests that have advanced. The canary's go first, so that it never briefly runs the
-// group's.
+// publishChanged publishes the manifests that have advanced. It sends the canary's manifests first, so that the canary
+// does not briefly run the group's content.
 func (l *Loop) publishChanged(v *state.View) error {
 	for _, g := range v.Groups() {
 		all, canaryOnly := map[fleet.ManifestKind]fleet.Version{}, map[fleet.ManifestKind]fleet.Version{}
@@ -202,7 +203,7 @@ func (l *Loop) inlineBlobs(
 	size := 0
 	for _, signed := range signedManifests {
 		var h manifest.Manifest
-		// other kinds are not trees
+		// Only manifests of tenant content have a bundle tree.
 		if json.Unmarshal(signed.Manifest, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) {
 			continue
 		}

@@ -14,8 +14,8 @@ import (
 
 const (
 	// A node counts as cloned when replaced instances have reappeared minReappearances times over at least
-	// minCloneSpan, with at most maxReappearanceGap in between. One or two reappearances can be caused by late
-	// messages.
+	// minCloneSpan. The count restarts if two reappearances are more than maxReappearanceGap apart. One or two
+	// reappearances can be caused by late messages.
 	minReappearances   = 4
 	minCloneSpan       = 10 * time.Second
 	maxReappearanceGap = time.Minute

@@ -95,7 +95,8 @@ func (l *Loop) Report(r fleet.Report) {
 	if len(r.Uninspected) > 0 {
 		l.uninspected.record(l.o.State.Read(), r, l.o.Now())
 	}
-	r.Counters, r.EjectedOrigins, r.Uninspected = nil, nil, nil // not needed below, and a follower's queue is never drained
+	// Drop the fields that Run does not need. On a follower, queued reports stay in memory.
+	r.Counters, r.EjectedOrigins, r.Uninspected = nil, nil, nil
 	select {
 	case l.reports <- r:
 	default:

@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	// recordSetMinInterval is the minimum time between passes, and recordSetRefreshInterval between scans of the hosts
-	// that are restricted to regions.
+	// recordSetMinInterval is the minimum time between passes. recordSetRefreshInterval is the minimum time between
+	// scans of the hosts that are restricted to regions.
 	recordSetMinInterval     = 50 * time.Millisecond
 	recordSetRefreshInterval = time.Second
-	// recordSetIdleFactor is the ratio of idle time to the duration of a pass. A pass visits all nodes, which change
-	// with every report.
+	// recordSetIdleFactor is the ratio of idle time to the duration of a pass. It limits CPU use, because a pass visits
+	// all nodes and any node report can trigger a pass.
 	recordSetIdleFactor = 10
 	// recordSetsPerCommand limits the record sets in one command.
 	recordSetsPerCommand = 32
@@ -167,7 +167,7 @@ func (l *RecordSetLoop) propose(ctx context.Context, b command.Body, now time.Ti
 	return nil
 }
 
-// logChanges logs nodes that enter or leave DNS and changes of panic mode.
+// logChanges logs the nodes that enter or leave DNS, and when the record set is frozen or unfrozen.
 func (l *RecordSetLoop) logChanges(ctx context.Context, before, after fleet.DNSSet) {
 	for _, id := range after.Nodes {
 		if _, present := slices.BinarySearch(before.Nodes, id); !present {

@@ -68,7 +68,8 @@ func (u *uninspected) record(v *state.View, r fleet.Report, now time.Time) {
 	}
 }
 
-// put stores a total if it has grown. sent is the node's clock at the member's time now.
+// put stores a total if it has grown. sent is when the node sent the report, by the node's clock. now is when the
+// member received it, by the member's clock.
 func (h *hostTotals) put(key totalKey, total fleet.Uninspected, sent, now time.Time) {
 	known, ok := h.totals[key]
 	if !ok && len(h.totals) >= maxTotalsPerHost || total.Forwarded+total.Rejected <= known.Forwarded+known.Rejected {

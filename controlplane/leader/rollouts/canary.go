@@ -300,8 +300,8 @@ func (h *canaryHistory) add(r fleet.Report, now time.Time) {
 	}
 }
 
-// covers reports whether r, which must have been added, is current for tenant t. A report at the counter limit may omit
-// active tenants. Tenants without traffic appear in no report and count as covered.
+// covers reports whether r has up-to-date counters for tenant t. The report must already have been added to h. A report
+// at the counter limit may omit active tenants. Tenants without traffic appear in no report and count as covered.
 func (h *canaryHistory) covers(r fleet.Report, t fleet.TenantID) bool {
 	_, counted := h.current[t]
 	return !counted || len(r.Counters) < fleet.MaxCounters ||
@@ -398,7 +398,7 @@ func (o *canaryObserver) runsChange(g fleet.GroupName, c fleet.TenantRollout, r 
 		var got fleet.Digest
 		for _, h := range r.Manifests {
 			if h.Kind == kind && h.Reason == "" {
-				// on error the tree is outdated, and a later report has the current tree
+				// A read error means that the reported tree is outdated. A later report has the current tree.
 				if raw, err := bundle.ReadTenant(c.Tenant, h.Root, o.library.Blob); err == nil && raw != nil {
 					got = fleet.DigestOf(raw)
 				}

@@ -72,7 +72,7 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 	_, err := l.Proposer.Propose(ctx, leader.Header("releases", l.Now()),
 		command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
 	if errors.Is(err, fleet.ErrChanged) || errors.Is(err, fleet.ErrConflict) {
-		return releaseRetryInterval, nil // a concurrent change, which wakes the loop, or a member that is too old
+		return releaseRetryInterval, nil // a concurrent change wakes the loop earlier
 	}
 	if err != nil {
 		return 0, fmt.Errorf("update published releases: %w", err)
@@ -80,8 +80,9 @@ func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 	return wait, nil
 }
 
-// availability returns the binary releases whose files are stored on a majority of the voters, and the managed rules
-// with their status updated likewise. If too many voters are unreachable to decide, a release keeps its previous status.
+// availability returns the versions of the binary releases that are available, and the managed rules with their
+// Available field updated. A release is available if a majority of the voters stores its files. If too many voters are
+// unreachable to decide, a release keeps its previous status.
 func (l *ReleaseLoop) availability(
 	ctx context.Context, p release.Published,
 ) (binaries []string, rules []fleet.PublishedRules) {

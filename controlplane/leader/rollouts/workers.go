@@ -23,8 +23,8 @@ type worker struct {
 	// first holds the totals when the worker was first seen, or zero if its start was observed. last holds the latest
 	// totals.
 	first, last fleet.HealthMetrics
-	// samples holds two snapshots of the totals, at least recentWindow apart. Recent metrics are measured from the
-	// first.
+	// samples holds the two latest snapshots of the totals, which are taken every recentWindow. Recent metrics are
+	// measured from the older snapshot.
 	samples [2]metricsSample
 	// committed is the assignment whose release the node has committed. restarted is set if the worker restarted
 	// afterward.

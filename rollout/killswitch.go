@@ -70,7 +70,7 @@ func PlanSwitches(v State, g fleet.Group, last fleet.NodeRollout) fleet.NodeRoll
 }
 
 // healthyFirst moves healthy nodes to the front, so that unrelated problems are not attributed to the kill switch. A
-// node is healthy if it is eligible as a canary and may not be running the release of another unfinished rollout.
+// node is healthy if it is eligible as a canary and no other unfinished rollout has started to update it.
 func healthyFirst(v State, g fleet.GroupName, nodes []fleet.Node) []fleet.Node {
 	updating := map[fleet.NodeID]bool{}
 	for _, r := range v.NodeRollouts() {

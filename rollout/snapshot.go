@@ -51,8 +51,8 @@ func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet
 		s.Windows = policy.Windows
 	}
 	for _, o := range v.NodeRollouts() {
-		// A pending rollout blocks only later rollouts of the same kind. Otherwise a binary release that waits because
-		// of a tenant's hold would also block the kinds to which the hold does not apply.
+		// A pending rollout blocks only later rollouts of the same kind. A tenant's pin holds back only binary
+		// releases, and a binary release that waits for that reason must not block the other kinds.
 		if o.SharesLane(r) && o.ID != r.ID && o.IsBusy() && (!o.State.IsPending() ||
 			r.State.IsPending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true

@@ -39,8 +39,7 @@ type Plan struct {
 	Wake time.Time
 }
 
-// isDue reports whether when is at or before now. If it is later, isDue moves Wake forward to when, unless Wake is
-// already earlier.
+// isDue reports whether when is at or before now. If not, it sets Wake to when, unless Wake is already earlier.
 func (p *Plan) isDue(when, now time.Time) (due bool) {
 	if !when.After(now) {
 		return true

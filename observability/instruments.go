@@ -8,7 +8,8 @@ import (
 	"go.opentelemetry.io/otel/metric"
 )
 
-// buckets are the boundaries of all histograms in seconds, from a local inspection to a slow remote operation.
+// buckets are the bucket boundaries of all histograms, in seconds. They range from a local inspection to a slow remote
+// operation.
 var buckets = []float64{
 	0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60,
 }
@@ -61,7 +62,7 @@ func must[T any](instrument T, err error) T {
 	return instrument
 }
 
-// Counter returns the named counter and panics if it is not declared. Every addition must set the declared labels. A
+// Counter returns the named counter and panics if it is not declared. Every call to Add must set the declared labels. A
 // counter without labels is exported immediately as 0. For rare events with few label values, the caller should
 // initialize each series to 0.
 func (t *Telemetry) Counter(name string) metric.Int64Counter {

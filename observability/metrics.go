@@ -72,7 +72,6 @@ var rolloutMetrics = []Metric{
 	},
 }
 
-// incidentMetrics cover incidents.
 var incidentMetrics = []Metric{
 	{
 		Name: "edgefleet_incidents", Kind: KindGauge, Unit: "1", Labels: []string{"severity"},

@@ -172,7 +172,7 @@ func build(log *slog.Logger, o Options, e exporters) (*Telemetry, error) {
 	return t, nil
 }
 
-// Shutdown flushes pending telemetry and stops the exporters. It returns when ctx ends at the latest.
+// Shutdown flushes pending telemetry and stops the exporters. It returns early if ctx is done.
 func (t *Telemetry) Shutdown(ctx context.Context) error {
 	if err := errors.Join(t.traces.Shutdown(ctx), t.meters.Shutdown(ctx)); err != nil {
 		return fmt.Errorf("shut down telemetry: %w", err)

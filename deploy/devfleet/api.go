@@ -76,7 +76,7 @@ func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) 
 }
 
 // requireSecret returns a retryable error if the response has no secret, so that retryUnavailable creates another
-// token. The secret is missing if the client retried after an election, because an idempotent replay omits secrets.
+// token. An idempotent replay omits secrets, so the secret is missing if the client retried after an election.
 func requireSecret(secret string, err error) error {
 	if err == nil && secret == "" {
 		return fmt.Errorf("%w: the token's secret was lost in a leader change", fleet.ErrUnavailable)

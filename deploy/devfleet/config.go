@@ -39,7 +39,7 @@ func (f *Fleet) pebble() localfleet.PebbleConfig {
 // kekFile returns the path of member i's copy of the key-encryption key.
 func (f *Fleet) kekFile(i int) string { return f.dir.config(memberName(i) + ".kek") }
 
-// acmeRootsFile returns the path of the root certificates that issued the hosts' certificates.
+// acmeRootsFile returns the path of the file with the root certificates of the ACME CA.
 func (f *Fleet) acmeRootsFile() string { return f.dir.join("acme-roots.pem") }
 
 // configFile returns the path of a member's or node's configuration file.

@@ -145,8 +145,8 @@ func (s *demo) checkMasking(ctx context.Context) (string, error) {
 	return s.scanFiles(ctx)
 }
 
-// scanFiles verifies that the secrets are in no data or log file. As a positive control, it requires the name of the
-// attacked page to be found.
+// scanFiles verifies that no data or log file contains the secrets. The scan must find the name of the attacked page,
+// which shows that it can read the stored event.
 func (s *demo) scanFiles(ctx context.Context) (string, error) {
 	dirs := []string{s.dir.join(dataDir), s.dir.join(logDir)}
 	for _, secret := range s.secrets {

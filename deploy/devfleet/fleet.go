@@ -189,7 +189,7 @@ func (f *Fleet) stopAll(ctx context.Context) error {
 	return errors.Join(append(errs, f.killOrphans(ctx))...)
 }
 
-// killOrphans kills any process of this fleet that outlived its parent, and returns an error if there was one.
+// killOrphans kills the processes of this fleet that outlived their parents. It returns an error if it found any.
 func (f *Fleet) killOrphans(ctx context.Context) error {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -252,8 +252,8 @@ func (f *Fleet) checkCrashes() error {
 	return nil
 }
 
-// runTool runs a setup command to completion and appends its standard error to the named process's log. It
-// discards standard output, because init prints the operator token.
+// runTool runs a setup command to completion and appends its standard error to the named process's log. It discards
+// standard output, because 'controlplane init' prints the operator token there.
 func (f *Fleet) runTool(ctx context.Context, name, bin string, args ...string) error {
 	_, err := localfleet.Run(ctx, f.command(name, f.binary(bin), args))
 	return err

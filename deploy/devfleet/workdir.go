@@ -28,7 +28,7 @@ const (
 )
 
 // workdir is a fleet's directory, locked while the fleet runs. Its marker file contains a random ID that every process
-// of the fleet has in its environment.
+// of the fleet has in its environment. The next run uses the ID to find and kill leftover processes.
 type workdir struct {
 	path string
 	id   string

@@ -3,7 +3,8 @@
 //
 // Some tests check that operator mistakes produce useful errors and leave no partial state. Others start a fleet with
 // devfleet to cover behavior that spans packages, such as HTTP-01 issuance, convergence with blocked transports,
-// disaster recovery and the exported metrics. The runbook tests execute every command in RUNBOOK.md.
+// disaster recovery and the exported metrics. The runbook tests execute every command in RUNBOOK.md and the operator
+// guide.
 //
 // Tests that need privileges, such as mounting a file system or binding port 53, are skipped without them.
 package e2e

@@ -31,7 +31,8 @@ type History struct {
 	ops   []porcupine.Operation
 	// anomalies are responses that are invalid under any fault.
 	anomalies []string
-	// retried counts changes that succeeded on a retry, and replayed those among them that returned a stored response.
+	// retried counts the retries and deliberate replays that succeeded. replayed counts those among them that returned
+	// a stored response.
 	retried, replayed int
 }
 

@@ -66,8 +66,8 @@ func (m soloFSM) Restore(rc io.ReadCloser) error {
 	return nil
 }
 
-// WaitLeader waits until the member is the leader and has applied its whole log. A member that opens successfully must
-// get there.
+// WaitLeader waits until the member is the leader and has applied its whole log. A member that opened its directory
+// without an error is required to reach that state.
 func (s *Solo) WaitLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, RecoveryTimeout)
 	defer cancel()

@@ -81,8 +81,8 @@ type mount struct {
 	pending          []raft.Log
 }
 
-// mount opens the disk for a process. Like a real member, it drops the log if a crash left only entries older than the
-// snapshot.
+// mount opens the disk for a process. Like a real member, it discards the log if a crash left only entries older than
+// the snapshot. hook is called in the middle of each snapshot.
 func (d *Disk) mount(hook func()) *mount {
 	d.mu.Lock()
 	defer d.mu.Unlock()

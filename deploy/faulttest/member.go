@@ -183,7 +183,7 @@ func (h manifestProposer) Propose(ctx context.Context, header command.Header, b 
 	return out, err
 }
 
-// publish replaces the bus. It passes each published manifest to the ledger for validation.
+// publish stands in for the NATS bus. It passes each published manifest to the ledger for validation.
 func (p *process) publish(_ string, data []byte) error {
 	if p.dead.Load() {
 		return errKilled
@@ -218,8 +218,7 @@ func (p *process) kill() {
 // stop kills the process and waits for its goroutines.
 func (p *process) stop() {
 	p.kill()
-	// On shutdown, Raft drops requests that arrived during a write without responding to them. Let the write finish
-	// first.
+	// On shutdown, Raft never responds to requests that arrived during a log write. Wait for the write to finish.
 	time.Sleep(settleTime)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()

@@ -26,8 +26,8 @@ type outcome string
 
 const (
 	done outcome = "done"
-	// conflict means that the object already exists or has an unexpected value, and absent that it does not exist.
-	// rejected means that the request had no effect and implies nothing about the object.
+	// conflict means that the object already exists or has an unexpected value. absent means that it does not exist.
+	// rejected means that the request had no effect, and implies nothing about the object.
 	conflict outcome = "conflict"
 	absent   outcome = "absent"
 	rejected outcome = "rejected"
@@ -71,8 +71,8 @@ func register(state string, in input, out output) (bool, string) {
 	return false, state
 }
 
-// transition checks the outcome of a change whose precondition is possible. If the precondition is false, the expected
-// outcome is otherwise.
+// transition reports whether out is a valid outcome of a change from state to next, and returns the resulting state.
+// possible reports whether the change's precondition holds. otherwise is the outcome to expect if it does not.
 func transition(state, next string, possible bool, out output, otherwise outcome) (bool, string) {
 	switch {
 	case out.outcome == rejected:

@@ -81,7 +81,8 @@ type Step struct {
 	At    Failpoint
 	By    time.Duration
 	Under Fault
-	// Order is the restart order for CrashAll.
+	// Order is a permutation of the member indexes. It is the restart order for CrashAll, and selects the other members
+	// that Split and Replace affect.
 	Order []int
 }
 
@@ -163,7 +164,7 @@ func (c *Cluster) runSteps(ctx context.Context, steps []Step) {
 	}
 }
 
-// inject applies one fault and reverts it.
+// inject applies one fault and reverts it. A clock offset is the exception: it stays in effect.
 func (c *Cluster) inject(ctx context.Context, s Step, victim *member) {
 	wait := func() { _ = sleep(ctx, s.For) }
 	p := victim.running()
@@ -221,7 +222,7 @@ func (c *Cluster) inject(ctx context.Context, s Step, victim *member) {
 		defer cancel()
 		leader := c.members[c.leader()].running()
 		if leader != nil && leader.id == victim.id {
-			// As in the API, the leader transfers leadership and its successor removes it.
+			// As in the API, a leader that is being removed first transfers leadership. The new leader then removes it.
 			_ = leader.node.TransferLeadership(stepCtx, "")
 			leader = c.members[c.leader()].running()
 		}

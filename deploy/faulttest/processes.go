@@ -365,7 +365,8 @@ func (p *Processes) send(
 	if r.Header = h.Clone(); token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	// the transport retries requests that have an idempotency key, so an earlier attempt may have been sent
+	// The transport retries requests that have an idempotency key. A dial error therefore proves that nothing was sent
+	// only if no earlier attempt got a connection.
 	var connected atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
 	res, err := p.http.Do(r.WithContext(httptrace.WithClientTrace(ctx, trace)))

@@ -279,8 +279,9 @@ func (p *Processes) restore(
 	}, content)
 }
 
-// sendRejectedRestore grows the Raft log by the size of the state. It uploads a snapshot with a statement for foreign
-// keys, so the restore is logged and then rejected. Unavailable members are skipped.
+// sendRejectedRestore grows the Raft log by the size of the state. It uploads a snapshot with an incarnation statement
+// that names manifest keys unknown to the cluster, so the restore is logged and then rejected. Unavailable members are
+// skipped.
 func (p *Processes) sendRejectedRestore(ctx context.Context) error {
 	foreign, _, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -362,7 +363,7 @@ func (p *Processes) replace(ctx context.Context, s Step, m *realMember) error {
 	return p.up(detached, m)
 }
 
-// others returns all members except one.
+// others returns all members except the given member.
 func (p *Processes) others(except fleet.MemberID) (out []*realMember) {
 	for _, id := range p.ids {
 		if id != except {
@@ -428,8 +429,8 @@ func (p *Processes) joinArgs(ctx context.Context, m *realMember) ([]string, erro
 	}, nil
 }
 
-// tryJoin runs one join into an empty directory. A failed join may still have registered the member, so it is then
-// removed.
+// tryJoin runs 'controlplane join' once, with an empty data directory. A failed join may still have registered the
+// member, so tryJoin then removes the member and empties the directory again.
 func (p *Processes) tryJoin(ctx context.Context, m *realMember) error {
 	args, err := p.joinArgs(ctx, m)
 	if err != nil {

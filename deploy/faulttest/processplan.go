@@ -48,7 +48,7 @@ func NewProcessPlan(seed uint64) Plan {
 			Order: restartOrders[rng.IntN(len(restartOrders))],
 		}
 		switch s.Fault { //nolint:exhaustive // the other faults need no parameters
-		case CrashAll: // three of the six restart orders; the seed six later uses the rest
+		case CrashAll: // three of the six restart orders; seed+6 uses the other three
 			p.Length = 7 * time.Second
 			for n := range uint64(3) {
 				s.After, s.For, s.Order = 1300*time.Millisecond, 600*time.Millisecond, restartOrders[3*(seed/6%2)+n]
@@ -134,7 +134,8 @@ func (p *Processes) runSteps(ctx context.Context, steps []Step) error {
 			return fmt.Errorf("%s of %s: %w", s.Fault, victim.id, err)
 		}
 		p.logf("%s: end of %s", victim.id, s.Fault)
-		if s.Fault != KillDuringRenewal && s.Fault != KillDuringSnapshot { // these can miss their window and record their own success
+		// these two can miss the kill point, so they record success themselves
+		if s.Fault != KillDuringRenewal && s.Fault != KillDuringSnapshot {
 			p.recordInjected(s.Fault)
 		}
 	}
@@ -223,7 +224,7 @@ func (p *Processes) fillDisk(ctx context.Context, s Step, m *realMember) error {
 	}
 	for chunk := make([]byte, 1<<20); len(chunk) > 0; {
 		if _, err = f.Write(chunk); err != nil {
-			chunk = chunk[:len(chunk)/2] // fill the last byte
+			chunk = chunk[:len(chunk)/2] // halve the chunk until no byte is free
 		}
 	}
 	if err := f.Close(); err != nil {

@@ -32,8 +32,8 @@ var customerTypes = []uint16{dns.TypeA, dns.TypeAAAA, dns.TypeCNAME, dns.TypeTXT
 // forwards queries for the edge zone to the members, so one answer contains the whole CNAME chain. If no member is
 // reachable, names in the edge zone return SERVFAIL and other names still resolve.
 type DNSServer struct {
-	// AllNamesExist makes a name without records return an empty answer instead of NXDOMAIN. It also avoids a search of
-	// all records. It must be set before Listen.
+	// AllNamesExist makes a name without records return an empty answer instead of NXDOMAIN, which avoids a search of
+	// all records. It does not apply to the edge zone, and must be set before Listen.
 	AllNamesExist bool
 
 	zone    string

@@ -75,7 +75,7 @@ func Open(o Options) (*Env, error) {
 	return &Env{Dir: dir, Binaries: o.Binaries, keep: o.Keep}, nil
 }
 
-// Close kills all processes and removes the working directory.
+// Close kills all processes. It removes the working directory and the tmpfs directories unless Options.Keep is set.
 func (e *Env) Close() (err error) {
 	e.closeOnce.Do(func() {
 		e.mu.Lock()
@@ -92,7 +92,8 @@ func (e *Env) Close() (err error) {
 	return err
 }
 
-// Start starts a child in the working directory, with its log in the file Name.log. Close kills it.
+// Start starts a child process in the working directory and logs its output there to c.Name + ".log". Close kills the
+// process.
 func (e *Env) Start(c Command) (*Process, error) {
 	p, err := Start(e.inDir(c))
 	if err != nil {

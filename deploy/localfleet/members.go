@@ -325,7 +325,7 @@ func (c *Members) Leader(ctx context.Context) (leader *Member, err error) {
 	return leader, err
 }
 
-// Others returns all members except one.
+// Others returns all members except the given member.
 func (c *Members) Others(except *Member) []*Member {
 	var out []*Member
 	for _, m := range c.All {

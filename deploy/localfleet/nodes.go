@@ -46,8 +46,8 @@ func (n *Node) PowerCycle(ctx context.Context) error {
 	return err
 }
 
-// checkPortsFree returns nil once the node's ports can be bound. A killed process keeps them briefly, unlike after a
-// real power loss.
+// checkPortsFree returns nil if the node's ports can be bound. A killed process can hold its ports briefly, which a
+// real power loss would not cause.
 func (n *Node) checkPortsFree(ctx context.Context) error {
 	for _, l := range TCPListeners(n.IP, PortHTTPS, PortHTTP, PortAdmin) {
 		if err := l.tryBind(ctx); err != nil {
@@ -135,7 +135,8 @@ func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
 // convergedFor is how long the manifests must be stable before nodes count as converged.
 const convergedFor = 2 * time.Second
 
-// WaitConverged waits until n nodes run the same manifests of all kinds and those have stopped changing.
+// WaitConverged waits until at least n nodes are enrolled, all nodes run the same tenant manifests, and those manifests
+// have stopped changing.
 func (c *Members) WaitConverged(ctx context.Context, n int) error {
 	cl, err := c.Client()
 	if err != nil {

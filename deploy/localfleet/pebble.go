@@ -28,7 +28,7 @@ const pebbleStartTimeout = 20 * time.Second
 
 // PebbleConfig describes a process that runs the test CA.
 type PebbleConfig struct {
-	// IP is the listen address, with PortACME and PortACMEManagement.
+	// IP is the address on which the CA listens, at PortACME and PortACMEManagement.
 	IP string
 	// Dir contains the server certificate, as written by WriteCertificates.
 	Dir string
@@ -38,7 +38,7 @@ type PebbleConfig struct {
 	Verbose bool
 }
 
-// Args returns the arguments that start the CA from a binary that has the subcommand NewPebbleCommand.
+// Args returns the arguments that start the CA. The binary must have the subcommand that NewPebbleCommand returns.
 func (c PebbleConfig) Args() []string {
 	verbose := "--verbose=" + strconv.FormatBool(c.Verbose)
 	return []string{"pebble", "--ip", c.IP, "--cert-dir", c.Dir, "--resolver", c.Resolver, verbose}
@@ -166,7 +166,7 @@ type Pebble struct {
 }
 
 // StartPebble starts the CA on a new loopback address and waits until it responds. The running executable must have the
-// subcommand NewPebbleCommand.
+// subcommand that NewPebbleCommand returns.
 func (e *Env) StartPebble(ctx context.Context, resolver *DNSServer) (*Pebble, error) {
 	self, err := os.Executable()
 	if err != nil {

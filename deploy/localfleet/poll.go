@@ -15,7 +15,8 @@ type permanentError struct{ error }
 // Permanent wraps err so that Poll and Until return it immediately.
 func Permanent(err error) error { return permanentError{err} }
 
-// Poll calls check until it returns nil or a Permanent error. If ctx is done first, Poll returns the last error from check.
+// Poll calls check until it returns nil or a Permanent error. If ctx is done first, Poll returns the last error from
+// check.
 func Poll(ctx context.Context, interval time.Duration, check func(context.Context) error) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()

@@ -20,7 +20,8 @@ import (
 // stopGrace is how long Stop waits for a process to exit after SIGTERM.
 const stopGrace = 20 * time.Second
 
-// launcher starts all children. It is never closed, because the kernel kills them when its thread exits.
+// launcher starts all child processes. It is never closed, because the kernel kills the children when the launcher's
+// thread exits.
 var launcher = sync.OnceValue(lifecycle.NewLauncher)
 
 // Command describes a child process.
@@ -116,7 +117,7 @@ func (p *Process) Running() bool {
 	}
 }
 
-// Alive returns an error with the end of the log if the process has exited.
+// Alive returns nil while the process is running. Afterwards it returns an error that includes the end of the log.
 func (p *Process) Alive() error {
 	if p.Running() {
 		return nil
@@ -169,7 +170,7 @@ func (p *Process) KillTree() error {
 }
 
 // Stop sends SIGTERM and kills the process if it does not exit within 20 seconds. It returns an error if the process
-// had already failed.
+// had already failed or had to be killed.
 func (p *Process) Stop() error {
 	if !p.Running() && p.err != nil {
 		return p.exitError()

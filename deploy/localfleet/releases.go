@@ -18,7 +18,7 @@ type Releases struct {
 	members *Members
 }
 
-// EnableReleases initializes release signing. It applies to nodes that are started afterwards.
+// EnableReleases initializes release signing. Only nodes that are started afterwards accept releases.
 func (c *Members) EnableReleases(ctx context.Context) (*Releases, error) {
 	r := &Releases{
 		members: c, Releaser: releaser.Releaser{
@@ -44,8 +44,8 @@ func (r *Releases) SetPolicy(ctx context.Context, p fleet.RolloutPolicy) error {
 }
 
 // Roll rolls out a release to all nodes and returns the rollout once it has finished, successfully or not. If observe
-// is not nil, it receives the rollout several times per second. The rollout is read from the members in via, or from
-// any member.
+// is not nil, it receives the rollout after each poll. Requests go to the members in via, or to any member if via is
+// empty.
 func (r *Releases) Roll(
 	ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member,
 ) (apiv1.Rollout, error) {
@@ -64,7 +64,7 @@ func (r *Releases) Roll(
 		if current, err = cl.GetRollout(ctx, string(started.ID)); err != nil {
 			return err
 		}
-		// The response grows with the group, so slow down to keep polling from becoming the load.
+		// The response grows with the group, so poll large groups less often to avoid distorting the measured load.
 		retry.Sleep(ctx, time.Duration(len(current.NodeUpdates))*500*time.Microsecond)
 		if observe != nil {
 			observe(current.NodeRollout)

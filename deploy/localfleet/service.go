@@ -37,8 +37,8 @@ type ProcessStatus struct {
 	Exit string `json:"exit,omitempty"`
 }
 
-// Service is a Command that can be paused and restarted, and that verifies that its descendants exit with it. It is
-// initially stopped. Its methods are safe for concurrent use.
+// Service is a Command that can be paused and restarted. Kill and Stop verify that its descendants exit too. A Service
+// is initially stopped. Its methods are safe for concurrent use.
 type Service struct {
 	Command
 
@@ -141,8 +141,8 @@ func (s *Service) Kill(ctx context.Context) error {
 	return s.waitForChildren(ctx, children)
 }
 
-// Stop sends SIGTERM, then kills the process and its children if they do not exit within grace. It does nothing if the
-// service is not running.
+// Stop sends SIGTERM and waits for the process and its children to exit. After grace, it kills them and returns an
+// error. It does nothing if the service is stopped or has crashed.
 func (s *Service) Stop(ctx context.Context, grace time.Duration) error {
 	p, children, err := s.terminate("stop", syscall.SIGTERM)
 	if errors.Is(err, fleet.ErrConflict) {
@@ -178,7 +178,7 @@ func (s *Service) terminate(verb string, sig syscall.Signal) (*Process, []procfs
 	s.stopRequested = true
 	children := descendants(s.process.PID())
 	err := s.process.Signal(sig)
-	if s.paused { // a stopped child cannot notice that its parent has exited
+	if s.paused { // a paused child cannot notice that its parent has exited
 		err = errors.Join(err, s.process.Signal(syscall.SIGCONT), signalAll(children, syscall.SIGCONT))
 	}
 	return s.process, children, err

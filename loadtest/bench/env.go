@@ -18,15 +18,16 @@ import (
 type Options struct {
 	// Fleet configures the working directory and the binaries.
 	Fleet localfleet.Options
-	// Baseline is a directory with the binaries of another commit, which overload measures for comparison; optional.
+	// Baseline is an optional directory with the binaries of another commit. The overload scenario measures them for
+	// comparison.
 	Baseline string
 	// Short selects shorter loads, fewer rounds and a smaller state.
 	Short bool
 	// Smoke selects the minimum size. It verifies that the scenario works, but the results are not meaningful.
 	Smoke bool
-	// Nodes is the number of simulated nodes for swarm. 0 selects the default.
+	// Nodes is the number of simulated nodes in the swarm scenario. 0 selects the default.
 	Nodes int
-	// Upgrades is the number of upgrades in each part of upgrade. 0 selects the default.
+	// Upgrades is the number of upgrades in each part of the upgrade scenario. 0 selects the default.
 	Upgrades int
 	// Only names the parts to run; empty means all.
 	Only []string

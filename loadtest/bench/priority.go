@@ -11,11 +11,11 @@ import (
 	"github.com/edgefleet/edgefleet/deploy/localfleet"
 )
 
-// Prioritize approximates dedicated machines for the given processes. They get real-time priority, while the members,
-// the CA and this process (which runs the customer DNS server and origin) run only when a CPU is idle. The returned
-// function restores normal priority for the latter.
+// Prioritize approximates dedicated machines for the given processes by giving them real-time priority. The members,
+// the CA and this process (which runs the customer DNS server and origin) then run only when a CPU is idle. The
+// returned function restores normal priority for the members, the CA and this process.
 //
-// It requires CAP_SYS_NICE. Without it, Prioritize logs a warning and changes nothing.
+// It requires CAP_SYS_NICE. Without that capability, Prioritize logs a warning and changes nothing.
 func (e *Env) Prioritize(f *localfleet.Fleet, pids ...int) (restore func() error, err error) {
 	background := []int{f.CA.PID()}
 	for _, m := range f.Members.All {

@@ -20,7 +20,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Scrape fetches a process's metrics and calls each for every sample. admin is the base URL of its admin listener.
+// Scrape fetches a process's metrics and passes every sample to each. admin is the base URL of the process's admin
+// listener.
 func Scrape(ctx context.Context, admin string, each func(name, labels string, v float64)) error {
 	url := admin + "/metrics"
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)

@@ -59,7 +59,7 @@ func (r *run) cluster(ctx context.Context) error {
 	return c.Stop(ctx)
 }
 
-// rawClient calls the API over plain HTTP requests, with one connection per worker and no retries.
+// rawClient calls the API with net/http instead of the typed client, with one connection per worker and no retries.
 type rawClient struct {
 	cluster *localfleet.Members
 	clients []*http.Client

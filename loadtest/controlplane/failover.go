@@ -47,8 +47,8 @@ func (r *run) failover(ctx context.Context, w *rawClient) error {
 }
 
 // killLeader kills the leader and returns the time until a write is acknowledged. One client per remaining member
-// writes continuously. A member queues a write until there is a leader, but fails it if it was already forwarded to the
-// dead leader.
+// retries a write until it succeeds. Retries are needed because a write fails if it was already forwarded to the dead
+// leader. Other writes wait in the member until there is a new leader.
 func (r *run) killLeader(ctx context.Context, w *rawClient, leader *localfleet.Member, round int) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()

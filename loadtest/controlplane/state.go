@@ -116,8 +116,8 @@ const (
 	// stateClients clients write during snapshots, each waiting statePause between writes.
 	stateClients = 8
 	statePause   = 5 * time.Millisecond
-	// snapshotTimeout limits the wait for the leader's snapshot. Members check every one to two minutes whether a
-	// snapshot is due, and write it slowly.
+	// snapshotTimeout limits the wait for the leader's snapshot. A member checks only every one to two minutes whether
+	// a snapshot is due, and then writes the snapshot slowly.
 	snapshotTimeout = 5 * time.Minute
 	// snapshotTick is the polling interval for snapshots in progress.
 	snapshotTick = 4 * time.Millisecond

@@ -24,8 +24,9 @@ const (
 	// issueTimeout limits the time until all names serve HTTPS.
 	issueTimeout = 4 * time.Minute
 	// Polling must not take CPU from the issuance that it measures. Each name has one poller, which tries the nodes in
-	// order and waits for probeInterval or 1/probeBackoffDivisor of the elapsed time, whichever is longer. At most
-	// maxProbes run at once. Polling every node every 200 ms spent 40% of two CPUs on failing handshakes.
+	// order. Between attempts it waits for probeInterval or 1/probeBackoffDivisor of the elapsed time, whichever is
+	// longer. At most maxProbes probes run at once. Polling every node every 200 ms would spend 40% of two CPUs on
+	// failing handshakes.
 	probeInterval       = 250 * time.Millisecond
 	probeBackoffDivisor = 10
 	maxProbes           = 4
@@ -57,7 +58,7 @@ func (r *run) issue(ctx context.Context) error {
 	return nil
 }
 
-// broken repeats the measurement of issue in a fleet with many permanently broken names, and compares the results.
+// broken repeats the issue part in a fleet with many permanently broken names, and compares the results.
 func (r *run) broken(ctx context.Context) error {
 	if r.baseline == nil { // issue was not selected
 		if err := errors.Join(r.issue(ctx), r.closeShared(ctx)); err != nil {

@@ -44,8 +44,9 @@ type renewalFleet struct {
 	selections, slowSelections float64
 }
 
-// startRenewal starts a fleet with n certificates that become due at start+measured from now. It records handshake
-// latency for the duration measured both before and after that time.
+// startRenewal starts a fleet with n certificates that all become due at once. start is the time allowed for startup,
+// and the certificates are due one measured period later. It records handshake latency for one measured period before
+// and one after the due time.
 func (r *run) startRenewal(ctx context.Context, name string, n int, start, measured time.Duration) (*renewalFleet, error) {
 	now := time.Now().UTC().Truncate(time.Second)
 	f := &renewalFleet{seeded: seeded{n: n, prefix: name, tenantHosts: dueHosts}, due: now.Add(start + measured)}

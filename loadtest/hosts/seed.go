@@ -124,8 +124,8 @@ func (a *seedCA) roots() *x509.CertPool {
 	return p
 }
 
-// issue creates a certificate and its encrypted key. The certificate has no authority key identifier, so its renewal
-// does not name a predecessor that the ACME CA would not know.
+// issue creates a certificate and its encrypted key. The certificate has no authority key identifier, and so no ARI
+// identifier. Its renewal order therefore does not claim to replace a certificate that the ACME CA never issued.
 func (a *seedCA) issue(
 	kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostName, serial int64, end, due time.Time,
 ) (fleet.CertificateRecord, error) {

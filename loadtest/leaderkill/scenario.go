@@ -45,8 +45,8 @@ var (
 	}
 )
 
-// transition is a point at which the leader is killed. reached reports whether the rollout is at or past it; some
-// states last for only one log entry.
+// transition is a point in a rollout at which the leader is killed. reached reports whether the rollout is at or past
+// that point. It cannot require an exact match, because some states last for only one log entry.
 type transition struct {
 	name string
 	// short includes the transition in short runs.
@@ -91,7 +91,7 @@ func inState(states ...fleet.NodeRolloutState) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool { return slices.Contains(states, r.State) }
 }
 
-// started is reached immediately.
+// started is the condition of the first transition, which every rollout has reached.
 func started(fleet.NodeRollout) bool { return true }
 
 func wave(n int, baking bool) func(fleet.NodeRollout) bool {
@@ -249,7 +249,7 @@ func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time
 		case !triggered && r.State == fleet.NodeRolloutActive:
 			triggered, failed = true, errors.Join(failed, p.trigger(ctx, t, r))
 		case t.name == paused && r.State == fleet.NodeRolloutPaused:
-			// retried on every poll until there is a leader
+			// An error is ignored, because the next poll tries again.
 			_ = p.control(ctx, r, "resume")
 		}
 	}, f.Members.Others(leader)...)

@@ -33,7 +33,8 @@ var blockParts = []struct {
 }{{Parts[0], 8}, {Parts[1], 32}}
 
 const (
-	// maxMemoryMB limits the worker's peak resident memory, and maxMemoryRatio its ratio to the baseline's.
+	// maxMemoryMB limits the worker's peak resident memory. maxMemoryRatio limits the ratio of that peak to the peak of
+	// the baseline binaries.
 	maxMemoryMB    = 300
 	maxMemoryRatio = 0.3
 	// reportTimeout limits the wait for a node's counts to reach the tenant.
@@ -70,7 +71,7 @@ func withTestbed(ctx context.Context, e *bench.Env, name string, run func(*testb
 	return run(t)
 }
 
-// load sends one period of traffic and returns it with the worker's peak memory since its start, in MB.
+// load sends one period of traffic. It returns the results and the worker's peak memory since its start, in MB.
 func (t *testbed) load(ctx context.Context, name string, site loadgen.Site, connections int) (*traffic, float64, error) {
 	period := bench.Pick(t.env, 12*time.Second, 4*time.Second, time.Second)
 	t.env.Logf("%s: %d heavy connections for %s", name, connections, period)
@@ -173,7 +174,8 @@ func addRates(rep *report.Report, name string, t *traffic) {
 	rep.Add(name+": heavy posts answered 200", float64(t.heavy.passed())/t.seconds, "/s", report.Bound{}, t.heavy.String())
 }
 
-// awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
+// awaitCounts polls the host API until the host's counts of uninspected requests satisfy done, or until reportTimeout
+// has passed. It returns the last counts.
 func (t *testbed) awaitCounts(
 	ctx context.Context, c localfleet.Customer, done func(fleet.Uninspected) bool,
 ) (counts fleet.Uninspected, err error) {

@@ -127,7 +127,7 @@ func clientFrom(site loadgen.Site, network int) *http.Client {
 // traffic is the result of one period of load.
 type traffic struct {
 	heavy, attacksA, attacksB, harmlessB tally
-	// seconds runs until the last response, so it can exceed the period.
+	// seconds is the time until the last response, so it can exceed the period.
 	seconds float64
 }
 

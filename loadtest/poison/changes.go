@@ -35,7 +35,7 @@ type change struct {
 	allTenants bool
 }
 
-// attempt is a submission that the named validator must reject.
+// attempt is a submission that must be rejected. validator names the component that is expected to reject it.
 type attempt struct {
 	validator string
 	do        func(ctx context.Context) error

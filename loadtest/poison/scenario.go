@@ -69,7 +69,8 @@ func Run(ctx context.Context, e *bench.Env, rep *report.Report) (err error) {
 	return (&changes{env: e, rep: rep, fleet: f, others: traffic}).run(ctx)
 }
 
-// releases rolls out a release that passes the gates, followed by each bad release.
+// releases first rolls out a release with the Latent defect, which passes the gates and which the panickingConfig part
+// triggers later. It then rolls out a release with each detectable defect.
 func releases(ctx context.Context, e *bench.Env, rep *report.Report, f *localfleet.Fleet, traffic *loadgen.Generator) error {
 	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Detectable...), e.Wants) {
 		return nil // no selected part needs a release
@@ -107,7 +108,8 @@ func countRequests(traffic *loadgen.Generator) (failed, done int) {
 type outcome struct {
 	// affected is the number of nodes that ran the change or were about to.
 	affected int
-	// halted and rolledBack are the times from the first evidence until the rollback started and finished.
+	// halted and rolledBack are the times until the rollback started and finished. They are measured from the first
+	// evidence for a worker release (see hasEvidence), and from the commit for other changes.
 	halted, rolledBack time.Duration
 	note               string
 }

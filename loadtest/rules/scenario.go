@@ -79,7 +79,7 @@ func (r *run) change(ctx context.Context) error {
 	return nil
 }
 
-// https repeats the measurement of change without NATS.
+// https repeats the change part with nodes that cannot reach NATS and must poll over HTTPS.
 func (r *run) https(ctx context.Context) error {
 	n, rounds := bench.Pick(r.env, 1000, 200, 5), bench.Pick(r.env, 2, 1, 1)
 	delays, err := r.measure(ctx, "https", n, rounds, func(o *session.Options) { o.Bus = unreachableBus{} })

@@ -47,7 +47,7 @@ const (
 	// lease is the time that package rollout gives a node to start its switch. An assignment was issued this long
 	// before it expires.
 	lease = 2 * time.Minute
-	// arrival is the delay between node starts. This machine runs both ends of their handshakes.
+	// arrival is the delay between node starts. It spreads out the TLS handshakes, because this machine runs both ends.
 	arrival = 8 * time.Millisecond
 	// minReportGap is the minimum average time between reports across all nodes. Above 2,500 nodes the heartbeat
 	// interval grows, because each report is handled by four processes on this machine.

@@ -37,7 +37,8 @@ const (
 	baselineTime = 10 * time.Second
 )
 
-// part is a number of upgrades with the site in a given mode, under at least rate requests per second across all nodes.
+// part is one measurement: a number of upgrades with the site in the given mode. rate is the minimum number of requests
+// per second across all nodes.
 type part struct {
 	mode           fleet.Mode
 	rate, upgrades int
@@ -67,7 +68,7 @@ func (p part) run(ctx context.Context, e *bench.Env, rep *report.Report, name st
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	// headroom, because clients wait for responses
+	// Ask for 50% more than the minimum rate, because clients wait for responses and so send less.
 	site, err := bench.OpenSite(ctx, f, localfleet.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode},
 		p.rate/nodes*3/2)
 	if err != nil {

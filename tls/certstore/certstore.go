@@ -4,11 +4,11 @@
 //
 // Values are encrypted with the key-encryption key (KEK) and bound to their storage key. The store, its log, snapshots
 // and backups contain only ciphertext, and a value that is moved to another key fails to decrypt. On a member without
-// the KEK, every operation on values returns fleet.ErrSealed. If the store is unavailable (no quorum), its error is
+// the KEK, storing or reading a value returns fleet.ErrSealed. If the store is unavailable (no quorum), its error is
 // returned and the ACME attempt fails.
 //
-// Locks are leases in the same store. A holder retains its lock across leader changes for as long as its context lasts.
-// The locks of a crashed member are freed when their leases expire.
+// Locks are leases in the same store. A holder retains its lock across leader changes until its context is done. The
+// locks of a crashed member are freed when their leases expire.
 package certstore
 
 import (
@@ -146,7 +146,7 @@ func (s *Store) Delete(ctx context.Context, key string) error {
 	return nil
 }
 
-// Exists reports whether there is a value at key or below it.
+// Exists reports whether there is a value at key or below it. It returns false if the backend fails.
 func (s *Store) Exists(ctx context.Context, key string) bool {
 	key, err := cleanKey(key)
 	if err != nil {

@@ -116,7 +116,7 @@ func (s *Store) renew(ctx context.Context, key, holder string) {
 	}
 }
 
-// RenewLockLease extends the lease of a held lock by leaseDuration, clamped between the default lease and
+// RenewLockLease resets the lease of a held lock to leaseDuration, clamped between the default lease and
 // fleet.MaxLockLease.
 func (s *Store) RenewLockLease(ctx context.Context, lockKey string, leaseDuration time.Duration) error {
 	key, err := cleanKey(lockKey)

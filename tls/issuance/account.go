@@ -91,7 +91,8 @@ func (f *flow) register(ctx context.Context, key crypto.Signer) (acme.Account, e
 	return a, nil
 }
 
-// loadAccount loads the stored account. It returns false if the account may not be registered yet.
+// loadAccount loads the stored account and reports whether it is known to be registered. If only the key was stored, it
+// returns that key and false.
 func (f *flow) loadAccount(ctx context.Context) (acme.Account, bool, error) {
 	b, err := f.issuer.opts.Storage.Load(ctx, f.issuer.accountStorageKey())
 	if errors.Is(err, fs.ErrNotExist) {

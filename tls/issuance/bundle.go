@@ -26,8 +26,8 @@ type bundle struct {
 	keys  []*pem.Block
 }
 
-// add reads the PEM blocks in text. It ignores duplicates, text between blocks such as OpenSSL's bag attributes, and
-// unrelated blocks such as EC or DH parameters. Errors name field.
+// add reads the PEM blocks in text. It ignores duplicate certificates, text between blocks such as OpenSSL's bag
+// attributes, and unrelated blocks such as EC or DH parameters. field is the request field that errors refer to.
 func (b *bundle) add(field, text string) error {
 	const begin = "-----BEGIN "
 	// Splitting also separates blocks that follow a byte order mark or a file without a final newline.
@@ -132,10 +132,11 @@ func parsePrivateKey(block *pem.Block) (crypto.Signer, error) {
 	return signer, nil
 }
 
-// chain orders the certificates that lead from leaf towards a root, and omits all others. It prefers a path to one of
-// roots (nil means the system's), then a path to an uploaded root. A valid cross-signed certificate above that path is
-// kept, because older clients may need it. If there is no such path, the result may contain an invalid issuer, so that
-// the caller can report it.
+// chain returns leaf followed by its issuers in order, and omits all other certificates.
+//
+// It prefers a path to one of roots (nil means the system roots), then a path to an uploaded root. A valid cross-signed
+// certificate above that path is kept, because older clients may need it. If neither path exists, the result may
+// contain an expired or weakly signed issuer, so that the caller can report the cause.
 func (b *bundle) chain(leaf *x509.Certificate, roots *x509.CertPool, now time.Time) []*x509.Certificate {
 	intermediates, uploadedRoots := x509.NewCertPool(), x509.NewCertPool()
 	for _, c := range b.certs {
@@ -172,7 +173,7 @@ func (b *bundle) chain(leaf *x509.Certificate, roots *x509.CertPool, now time.Ti
 	return chain
 }
 
-// issuers returns the CA certificates that signed the last certificate of chain and do not lead back into it.
+// issuers returns the CA certificates that signed the last certificate of chain, except those that would form a cycle.
 func (b *bundle) issuers(chain []*x509.Certificate) []*x509.Certificate {
 	last := chain[len(chain)-1]
 	var named []*x509.Certificate

@@ -188,8 +188,8 @@ func (f *flow) solve(ctx context.Context, o acme.Order) error {
 	return nil
 }
 
-// present publishes the response to the first usable challenge in order of preference, skipping challenges that time
-// out. It returns the challenge and a cleanup function.
+// present publishes the response to the most preferred challenge that the CA offers. If publishing times out, it tries
+// the next challenge type. It returns the challenge and a cleanup function.
 func (f *flow) present(ctx context.Context, a acme.Authorization) (acme.Challenge, func(), error) {
 	var timeoutErr error
 	for _, via := range f.request.ChallengeTypes {

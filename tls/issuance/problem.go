@@ -18,12 +18,12 @@ const maxDetail = 1024
 
 // Problem is an error from the CA, or a failure to reach it.
 type Problem struct { //nolint:errname // named after the problem documents of RFC 8555 and RFC 9457
-	// Type is the ACME error type without its namespace, such as rateLimited or dns. It is empty if the CA was
-	// unreachable.
+	// Type is the ACME error type without its namespace, such as rateLimited or dns. It is empty if the CA sent no
+	// problem document, for example because it was unreachable.
 	Type string
 	// Detail is the CA's error text or the transport error.
 	Detail string
-	// Status is the HTTP status code, or 0 if the CA was unreachable.
+	// Status is the HTTP status code in the CA's problem document, or 0 if there is none.
 	Status int
 	// RetryAfter is the delay that the CA requested, or 0 if it requested none.
 	RetryAfter time.Duration

@@ -21,9 +21,9 @@ const (
 	maxOrderPageBytes = 1 << 20
 )
 
-// findLostOrder searches for an order that the CA created for a caller that crashed before storing its URL. Only
-// pending and ready orders qualify, because the URL is stored before finalization. CAs without an order list (RFC 8555
-// section 7.1.2.1) instead return the open order when the same name is ordered again.
+// findLostOrder searches the account's order list (RFC 8555 section 7.1.2.1) for an order whose URL was never stored,
+// for example because the caller crashed. Only pending and ready orders qualify, because the URL is stored before
+// finalization. A CA without an order list instead returns the open order when the same name is ordered again.
 func (f *flow) findLostOrder(ctx context.Context) (acme.Order, bool, error) {
 	var urls []string
 	next := f.acct.Orders
@@ -40,7 +40,7 @@ func (f *flow) findLostOrder(ctx context.Context) (acme.Order, bool, error) {
 		}
 		urls, next = append(urls, list.Orders...), a.next
 	}
-	slices.Reverse(urls) // ordered lists have the newest entry last
+	slices.Reverse(urls) // a CA that sorts the list puts the newest order last
 	for _, url := range urls[:min(len(urls), maxOrderLookups)] {
 		o, err := f.issuer.client.GetOrder(ctx, f.acct, acme.Order{Location: url})
 		if err != nil {
@@ -63,7 +63,8 @@ type rawResponse struct {
 	next string
 }
 
-// getRaw sends an authenticated request to url and returns the raw response.
+// getRaw sends an authenticated request to url and returns the raw response. The ACME client has no method for that, so
+// getRaw fetches url as an order and takes the response from captureTransport.
 func (f *flow) getRaw(ctx context.Context, url string) (rawResponse, error) {
 	f.mu.Lock()
 	f.capturing = true

@@ -55,9 +55,10 @@ func (i *Issuer) Renewal(ctx context.Context, chain []byte) (w Window, ok bool, 
 // problemUntrusted is the Problem type for an untrusted chain. ACME does not define it.
 const problemUntrusted = "untrusted"
 
-// CheckReplacement returns a *Problem if replacing the current chain old with chain would break clients, because old
-// verifies against roots and chain does not. Nil roots means the system roots. If old has expired or does not verify
-// either, as with a private CA unknown to this member, any replacement is accepted.
+// CheckReplacement returns a *Problem if the current chain, old, verifies against roots and its replacement, chain,
+// does not. Such a replacement would break clients. Nil roots means the system roots.
+//
+// Any replacement is accepted if old has expired or does not verify, as with a private CA unknown to this member.
 func CheckReplacement(old, chain []byte, roots *x509.CertPool, now time.Time) error {
 	oldCerts, err := parseChain(old)
 	if err != nil || !now.Before(oldCerts[0].NotAfter) || verify(oldCerts, roots) != nil {

@@ -22,8 +22,8 @@ const (
 	maxUploadChain = 8
 	// minRSABits and maxRSABits limit RSA key sizes. Browsers reject shorter keys, and Go rejects longer keys.
 	minRSABits, maxRSABits = 2048, 8192
-	// An upload gets a warning if it expires within expiryWarning or if its lifetime exceeds maxPublicLifetime, the
-	// limit that browsers enforce for public CAs.
+	// An upload gets a warning if it expires within expiryWarning or if its lifetime exceeds maxPublicLifetime.
+	// Browsers enforce maxPublicLifetime for public CAs.
 	expiryWarning, maxPublicLifetime = 14 * 24 * time.Hour, 398 * 24 * time.Hour
 )
 

@@ -7,8 +7,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// kem returns X-Wing, the hybrid of X25519 and ML-KEM-768. A recorded envelope stays confidential against a future
-// quantum computer, and as long as either algorithm is unbroken.
+// kem returns X-Wing, the hybrid of X25519 and ML-KEM-768. An envelope stays confidential as long as either algorithm
+// is unbroken. ML-KEM protects recorded envelopes against a future quantum computer.
 func kem() hpke.KEM { return hpke.MLKEM768X25519() }
 
 // NewHPKEKey generates a node's HPKE key pair. The private key is the 32-byte seed.

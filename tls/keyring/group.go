@@ -124,8 +124,8 @@ func (g GroupKey) TicketKey(tenant fleet.TenantID, period int64) (key [32]byte, 
 	return key, err
 }
 
-// CountingKey derives the key with which nodes hash their counter keys. Nodes of a group can then compare counts
-// without revealing the counted values to other parties.
+// CountingKey derives the key with which nodes hash the values that they count. The nodes of a group can then compare
+// counts without revealing the values to other parties.
 func (g GroupKey) CountingKey() (key [32]byte, err error) {
 	b, err := g.derive("edgefleet counting key", nil, nil)
 	copy(key[:], b)

@@ -96,7 +96,8 @@ func (k *KEK) Names() []string {
 	return out
 }
 
-// Use sets the function that selects the active key. It is called on every Seal. An empty name selects the first key.
+// Use sets the function that returns the name of the active key. Seal calls the function each time. An empty name
+// selects the first key.
 func (k *KEK) Use(activeName func() string) { k.activeName = activeName }
 
 // With returns a Sealer that has the same keys and encrypts with the named key.

@@ -54,7 +54,7 @@ func SecretAAD(cluster fleet.ClusterID, name fleet.SecretName) []byte {
 	return []byte(encode("edgefleet secret", []byte(cluster), []byte(name)))
 }
 
-// SnapshotAAD returns the AAD for the encryption of a cluster's snapshots.
+// SnapshotAAD returns the AAD for the encrypted digest that authenticates a snapshot of the cluster.
 func SnapshotAAD(cluster fleet.ClusterID) []byte {
 	return []byte(encode("edgefleet snapshot", []byte(cluster)))
 }

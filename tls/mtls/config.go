@@ -64,9 +64,9 @@ func ServerTLS(src *Source, clients *x509.CertPool, allow Allow) *tls.Config {
 }
 
 // ClientTLS returns a client configuration that requires a server certificate for serverName signed by a CA in servers.
-// If allow is not nil, it must also accept the server's identity. API listeners have only a name, while members have a
-// name and an identity. If src is nil, no client certificate is sent. If serverName is empty, crypto/tls verifies the
-// dialed host.
+// If allow is not nil, it must also accept the server's identity. Pass a nil allow for an API listener, whose
+// certificate has no identity. If src is nil, no client certificate is sent. If serverName is empty, crypto/tls
+// verifies the dialed host.
 func ClientTLS(src *Source, servers *x509.CertPool, serverName string, allow Allow) *tls.Config {
 	if servers == nil {
 		servers = x509.NewCertPool() // nil would select the system roots
@@ -116,8 +116,10 @@ func PeerIdentity(cs tls.ConnectionState) (fleet.Identity, error) {
 
 // PinnedTLS returns the client configuration for first contact, when a new node or member has only the CA fingerprint
 // from its join token. The server must send a CA certificate with that fingerprint and a server certificate signed by
-// it. A dialed DNS name is verified too. crypto/tls does not expose a dialed IP address, so in that case any
-// certificate from the pinned CA is accepted. That CA signs only API certificates.
+// that CA.
+//
+// If the client dials a DNS name, the name is verified too. crypto/tls does not expose a dialed IP address, so in that
+// case any certificate from the pinned CA is accepted. That CA signs only API certificates.
 func PinnedTLS(fingerprint string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,

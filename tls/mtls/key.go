@@ -96,7 +96,8 @@ func SPKI(pub crypto.PublicKey) (string, error) {
 	return hex.EncodeToString(sum[:]), nil
 }
 
-// PoolFromPEM returns a pool of exactly the given certificates. Each argument must contain at least one.
+// PoolFromPEM returns a pool of exactly the given certificates. Each argument must contain one or more PEM
+// certificates.
 func PoolFromPEM(certs ...[]byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	for i, b := range certs {

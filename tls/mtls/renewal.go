@@ -42,9 +42,10 @@ type Renewal struct {
 }
 
 // VerifyRenewal verifies a renewal request against the node CA. The enclosed certificate may have expired, but it must
-// have been issued to the node and its key must have signed the request. The new key must have signed the CSR. The
-// caller must check against the replicated state that the signing key is the node's latest. All failures of the proof
-// return the same fleet.ErrUnauthenticated.
+// have been issued to the node and its key must have signed the request. If either check fails, the error is the same
+// fleet.ErrUnauthenticated. The new key must have signed the CSR.
+//
+// The caller must check against the replicated state that the signing key is the node's latest.
 func VerifyRenewal(cluster fleet.ClusterID, nodeCA string, r fleet.RenewRequest) (Renewal, error) {
 	leaf, err := parseCertificate([]byte(r.Certificate))
 	if err != nil {

@@ -142,7 +142,7 @@ func finishInterruptedWrite(certFile, keyFile string) error {
 
 func writeSynced(path string, b []byte) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err // a leftover file may have a different mode
+		return err // a leftover file is not reused, because it may have a different mode
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

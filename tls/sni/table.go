@@ -37,9 +37,9 @@ func (t *Table) Replace(entries []Entry) {
 	t.index.Store(newIndex(entries))
 }
 
-// Renew replaces the certificates of existing names in time proportional to len(entries). If a name is not in the
-// table, it changes nothing and returns false, and the caller must use Replace. Calls to Replace and Renew must be
-// serialized.
+// Renew replaces the certificates of existing names in time proportional to len(entries). If a name is not in the table
+// or an entry has no certificate, Renew changes nothing and returns false. The caller must then use Replace. Calls to
+// Replace and Renew must be serialized.
 func (t *Table) Renew(entries []Entry) bool {
 	i := t.index.Load()
 	if i == nil {

@@ -104,7 +104,7 @@ func newReleaseCommand(dir *string) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&defect, "bad", releaser.None, "defect to inject: "+strings.Join(releaser.Detectable, ", "))
-	// fails only for an unknown flag
+	// Registration fails only for an unknown flag.
 	_ = cmd.RegisterFlagCompletionFunc("bad", cobra.FixedCompletions(releaser.Detectable, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }

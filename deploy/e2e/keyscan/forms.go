@@ -71,7 +71,7 @@ func PEM(class, name string, text []byte) (out []Secret, err error) {
 	return out, nil
 }
 
-// parseKey parses a DER private key. It returns nil if b is not one.
+// parseKey parses a DER private key. It returns nil if b is not a private key.
 func parseKey(b []byte) crypto.PrivateKey {
 	if k, err := x509.ParsePKCS8PrivateKey(b); err == nil {
 		return k

@@ -271,8 +271,8 @@ type Allowed struct {
 	Reason string
 }
 
-// Filter returns the findings that the allowlist does not cover, and the entries' classes that matched nothing. Stale
-// entries are reported because they could hide a future leak.
+// Filter returns the findings that the allowlist does not cover, and the allowlist entries with only those classes that
+// matched no finding. Unused entries are reported because they could hide a future leak.
 func Filter(found []Finding, allowlist []Allowed) (leaks []Finding, unused []Allowed) {
 	used := make([]map[string]bool, len(allowlist))
 	for i := range used {

@@ -99,8 +99,8 @@ func (r Releaser) ReleaseRules(ctx context.Context, version string, content []by
 	return r.waitReplicated(ctx, version, "ruleset")
 }
 
-// publish changes the release list with the 'fleetctl release' subcommand in add, signs it, and publishes it with the
-// file to upload.
+// publish runs the 'fleetctl release' subcommand in add to change the release list. It then signs the list and
+// publishes it together with the file upload.
 func (r Releaser) publish(ctx context.Context, upload string, add ...string) error {
 	for _, args := range [][]string{
 		add,
@@ -114,13 +114,14 @@ func (r Releaser) publish(ctx context.Context, upload string, add ...string) err
 	return nil
 }
 
-// releaseStatus is what the lists of binary releases and managed rules have in common.
+// releaseStatus holds the fields that 'fleetctl release list' and 'fleetctl ruleset list' have in common.
 type releaseStatus struct {
 	Version   string `json:"version"`
 	Available bool   `json:"available"`
 }
 
-// waitReplicated waits until a majority of the members stores a version that 'fleetctl <group> list' shows.
+// waitReplicated waits until a majority of the members stores the version. group is the fleetctl command group that
+// lists it: release or ruleset.
 func (r Releaser) waitReplicated(ctx context.Context, version, group string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, replicationTimeout, fleet.NewError(fleet.ErrTimeout, "release",
 		"release %s was not replicated to a majority of members within %s", version, replicationTimeout))

@@ -93,8 +93,8 @@ func newListCommand() *cobra.Command {
 	}
 }
 
-// runTimeout limits a full run; the longest is a thousand upgrades. shortRunTimeout limits a short run that starts its
-// processes once.
+// runTimeout limits a full run. The longest run is a thousand upgrades. shortRunTimeout is the base limit for a short
+// run, which each scenario multiplies according to its length.
 const (
 	runTimeout      = 4 * time.Hour
 	shortRunTimeout = 50 * time.Second
@@ -164,7 +164,7 @@ func newRunCommand() *cobra.Command {
 	f.StringVar(&o.Baseline, "baseline", "", "directory of binaries from another commit for overload to compare against")
 	f.BoolVar(&o.Fleet.Keep, "keep", false, "keep data and logs after the run")
 	f.StringVar(&o.Profile, "profile", "", "write CPU profiles of members and nodes under load to this directory")
-	// fails only for an unknown flag
+	// Registration fails only for an unknown flag.
 	_ = cmd.RegisterFlagCompletionFunc("output",
 		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd

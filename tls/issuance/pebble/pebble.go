@@ -138,7 +138,12 @@ const (
 	issuePollInterval = 5 * time.Millisecond
 )
 
-// serialize limits the concurrency of some requests, because Pebble 2.10.1 hung during long renewal runs.
+// serialize avoids two deadlocks in Pebble 2.10.1. With tens of concurrent orders, one of them occurs within minutes.
+//
+//   - An authorization request locks the authorization and then the store, while an order request locks them in the
+//     opposite order. Order requests therefore run alone, and authorization requests only with each other.
+//   - An order poll read-locks the order twice, and blocks forever if issuance requests the write lock in between.
+//     A poll therefore waits until the order is no longer being processed.
 func serialize(pebble http.Handler, processing func(order string) bool) http.Handler {
 	var mu sync.RWMutex
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

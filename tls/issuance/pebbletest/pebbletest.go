@@ -27,8 +27,8 @@ type Pebble struct {
 	log        logCounter
 }
 
-// Start runs a CA until the test ends. It offers the profile "default" and rejects orders for blocked.example. The
-// corresponding options and o.Log are ignored.
+// Start runs a CA until the test ends. The CA offers the profile "default" and rejects orders for blocked.example.
+// o.Profile, o.BlockedDomains and o.Log are ignored.
 func Start(t *testing.T, o pebble.Options) *Pebble {
 	t.Helper()
 	p := &Pebble{Roots: x509.NewCertPool()}

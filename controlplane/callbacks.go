@@ -8,7 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The methods in this file connect components to others that start later or do not exist without the KEK.
+// The methods in this file are callbacks between components. They look up their target at call time, because it may
+// start later than the caller or may not exist without the KEK.
 
 // localStats returns the statistics that this member reports to the others.
 func (m *member) localStats() apiv1.RaftStats {

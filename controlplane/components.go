@@ -61,14 +61,14 @@ func (m *member) listenDNS() error {
 	return nil
 }
 
-// openConsul sets up the Consul integration without waiting for the agent. Its stop hook runs after consensus has
-// closed, when another member is the leader.
+// openConsul sets up the Consul integration without waiting for the agent. It is called before startConsensus, so its
+// stop hook runs after this member has given up leadership. The next leader can then take over the node registrations.
 func (m *member) openConsul(ctx context.Context) (err error) {
 	c := m.config.Consul
 	catalog := &discovery.Catalog{
 		Member: m.config.Member, Zone: m.identity.Zone, State: m.state, Health: m.tel.Health,
 		MemberService: c.MemberService, NodeService: c.NodeService, Tags: c.Tags, NodePort: m.config.EdgeHTTPSPort,
-		Leader: func() (fleet.MemberID, bool) { return m.raft.Leader() }, // m.raft is not set yet
+		Leader: func() (fleet.MemberID, bool) { return m.raft.Leader() }, // a closure, because m.raft is not set yet
 	}
 	if c.Address != "" {
 		if m.consul, err = discovery.Open(c.options(m.tel)); err != nil {
@@ -216,7 +216,8 @@ func (m *member) startEvents(ctx context.Context) error {
 	return nil
 }
 
-// startNodeService serves polls and blobs to nodes. It starts after the event store, which also consumes node reports.
+// startNodeService serves polls and blobs to nodes. It must start after the event store, because it passes node reports
+// to that store.
 func (m *member) startNodeService(ctx context.Context) error {
 	if m.library == nil {
 		return nil // without the KEK there is nothing to serve; nodes use another member

@@ -53,7 +53,7 @@ func (c Config) callerLimits() server.Limits {
 	}
 }
 
-// openConsensus opens the Raft node of this member.
+// openConsensus opens the Raft node of this member. allow authorizes its peers.
 func (c Config) openConsensus(
 	t datadir.Identity, allow mtls.Allow, machine raft.FSM, tel *observability.Telemetry,
 ) (*consensus.Node, error) {

@@ -12,9 +12,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// Recover forces the stopped member to use peers as its entire configuration after a loss of quorum, and starts a new
-// incarnation. Run it on the member with the longest log. All other peers must start with an empty Raft directory, and
-// excluded members must never restart.
+// Recover restarts a cluster that has lost its quorum. It replaces the Raft configuration of this stopped member with
+// peers and starts a new incarnation. Run it on the member with the longest log. All other peers must start with an
+// empty Raft directory, and excluded members must never restart.
 func Recover(c Config, peers []consensus.Server, opts recovery.Options) (recovery.Plan, error) {
 	return recovery.Recover(c.dir(), c.advertised().Raft, peers, opts)
 }

@@ -33,8 +33,8 @@ type Options struct {
 	// Write stores a file atomically and durably. The default writes, syncs and renames a temporary file.
 	Write     func(path string, b []byte) error
 	Telemetry *observability.Telemetry
-	// Retry is the interval at which missing segments are retried and a stored segment is scrubbed. The default is 10
-	// seconds.
+	// Retry is the interval at which missing segments are fetched again and one stored segment is verified. The default
+	// is 10 seconds.
 	Retry time.Duration
 }
 
@@ -112,7 +112,7 @@ func (l *Log) Run(ctx context.Context) error {
 	}
 }
 
-// Sync stores the segments that are missing from this disk, then scrubs one stored segment.
+// Sync stores the segments that are missing from this disk, then verifies one stored segment.
 func (l *Log) Sync(ctx context.Context) error {
 	names, err := os.ReadDir(l.o.Dir)
 	if err != nil {
@@ -143,7 +143,8 @@ func (l *Log) Sync(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// maxErrors ends a Sync early, because the remaining segments would likely fail too.
+// maxErrors is the number of failed segments after which Sync stops, because the remaining segments would likely fail
+// too.
 const maxErrors = 4
 
 // evictStale drops segments whose file is gone or that are no longer in the state after a restore.
@@ -200,7 +201,8 @@ func (l *Log) index(s fleet.AuditSegment) *index {
 // Has reports whether the file of s is on this disk.
 func (l *Log) Has(s fleet.AuditSegment) bool { return l.index(s) != nil }
 
-// acquire makes s available locally from its file, the entries in the state or another member, in that order.
+// acquire makes s available locally. It tries the local file if present is set, then the entries in the state, and then
+// another member.
 func (l *Log) acquire(ctx context.Context, v *state.View, s fleet.AuditSegment, present bool) error {
 	if present {
 		if x := l.loadIndex(s); x != nil {

@@ -69,8 +69,8 @@ type block struct {
 	checkpoint fleet.AuditCheckpoint
 }
 
-// block returns the entries from at to the end of their segment or of the export. A partial segment gets a newly signed
-// checkpoint.
+// block returns the entries from sequence number at to the end of their segment or of the export, whichever is first. A
+// partial segment gets a newly signed checkpoint.
 func (l *Log) block(ctx context.Context, v *state.View, x Export, at uint64) (block, error) {
 	s, archived := v.AuditSegmentAt(at)
 	if archived = archived && at <= s.To; !archived {

@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// index lets queries skip a segment. It holds a Bloom filter over the entries' terms, with a false positive rate of
-// about 1%, and their time range.
+// index lets queries skip a segment. It holds the time range of the entries and a Bloom filter over their terms. The
+// false positive rate is about 1%.
 type index struct {
 	digest      fleet.Digest
 	first, last time.Time

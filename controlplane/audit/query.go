@@ -23,8 +23,8 @@ type Query struct {
 	Limit  int
 }
 
-// Page is a page of results. A selective query may return fewer than Limit entries, or none, and still continue at
-// Next.
+// Page is a page of results. A page reads a limited number of segments, so it may have fewer than Limit entries, or
+// none, and still not be the last page.
 type Page struct {
 	Entries []fleet.AuditEntry
 	// Next is the After value for the next page, or 0 on the last page.

@@ -105,8 +105,8 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	return l, err
 }
 
-// requireKeys returns an error if sealer lacks any of the named keys, which a snapshot taken during a KEK rotation
-// still uses.
+// requireKeys returns an error if sealer lacks any of the named keys. A snapshot taken during a KEK rotation has
+// secrets that are still encrypted with older keys.
 func requireKeys(sealer keyring.Sealer, cluster fleet.ClusterID, names []string) error {
 	named, ok := sealer.(interface{ Names() []string })
 	if !ok {

@@ -82,8 +82,8 @@ func (d directory) put(name string, r io.Reader) error {
 }
 
 const (
-	// tempPrefix marks partially written files, which are deleted after tempMaxAge. The directory may be shared with
-	// other programs, so the names of package atomicfile would not be distinctive enough.
+	// tempPrefix marks partially written files, which are deleted after tempMaxAge. Package atomicfile is not used
+	// because its temporary names could match the files of other programs in a shared directory.
 	tempPrefix = ".tmp-"
 	tempMaxAge = 24 * time.Hour
 )

@@ -317,7 +317,7 @@ func (l *Loop) create(ctx context.Context) (b fleet.Backup, err error) {
 		return b, err
 	}
 	got, err := l.verify(ctx, b.Name)
-	// an equivalent backup from another leader is acceptable
+	// Compare the state, not the bytes: another leader may have stored the same state under this name.
 	if err == nil && (got.StateHash != e.StateHash || got.Index != e.Index) {
 		err = fleet.NewError(fleet.ErrCorrupt, "backup", "%s at %s differs from the uploaded backup", b.Name, l.o.Destination)
 	}
@@ -329,7 +329,7 @@ func (l *Loop) create(ctx context.Context) (b fleet.Backup, err error) {
 }
 
 // timeLayout is the timestamp format in backup names. A name contains the cluster, time and log index, so a new leader
-// or an operator only needs a listing.
+// or an operator can find the newest backup without opening any.
 const timeLayout = "20060102T150405Z"
 
 var namePattern = regexp.MustCompile(`^edgefleet-(.+)-(\d{8}T\d{6}Z)-(\d{12,20})\.snapshot$`)

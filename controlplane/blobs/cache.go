@@ -38,8 +38,9 @@ type cachedLeaf struct {
 	// canaryLeaf includes the change under canary. It is nil if there is none.
 	canaryLeaf *bundle.Leaf
 	err        error
-	// reads, allowed and challenges are the leaf's inputs. Allowed origins are tracked separately because other tenant
-	// fields change more often. Challenges are collected for all tenants at once.
+	// reads, allowed and challenges are the leaf's inputs. allowed is compared by value, so that a change to another
+	// field of the tenant does not invalidate the leaf. challenges is compared by value because it is read once for all
+	// tenants.
 	reads      *state.Reads
 	allowed    []netip.Prefix
 	challenges []fleet.BundleChallenge
@@ -124,8 +125,8 @@ type memoEntry[From, V any] struct {
 	value V
 }
 
-// get returns the cached value if its input equals from, and calls build otherwise. The value is shared and must not be
-// modified.
+// get returns the cached value for key if it was built from the same input, and calls build otherwise. The value is
+// shared and must not be modified.
 func (m *memo[K, From, V]) get(key K, from From, build func() (V, error)) (V, error) {
 	m.mu.Lock()
 	e, ok := m.last[key]

@@ -296,9 +296,10 @@ func deriveLists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
 	return bundle.NewLeaf(leaf, parts...), nil
 }
 
-// originCerts re-encrypts the keys of the client certificates that nodes present to a tenant's origins. They are part
-// of the certificate tree and reference origins by URL, so a rotation does not change the configuration tree. A node
-// may briefly know a new Consul instance before its certificate, and then retries.
+// originCerts re-encrypts the keys of the client certificates that nodes present to a tenant's origins. The
+// certificates are part of the certificate tree and reference origins by URL, so a rotation does not change the
+// configuration tree. A node may learn of a new Consul instance shortly before it receives the matching certificate. It
+// then retries.
 func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error) {
 	var out []fleet.BundleOriginCert
 	for _, c := range d.view.OriginCertsOfTenant(t) {
@@ -321,9 +322,9 @@ func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error
 	return out, nil
 }
 
-// rolloutTrees returns the trees that rollouts control: the managed rules assignment with the TUF metadata, and the
-// kill switches. The managed rules themselves are in Files. The first tree exists once a release list is published, and
-// the second once the group has had a kill switch or the cluster was restored.
+// rolloutTrees returns the two trees per group that rollouts control. The managed rules tree holds the assignment and
+// the TUF metadata, and exists once a release list is published. The rules themselves are in Files. The kill switch
+// tree exists once the group has had a kill switch or the cluster was restored.
 func rolloutTrees(v *state.View) map[slot]bundle.Tree {
 	trees := map[slot]bundle.Tree{}
 	add := func(g fleet.GroupName, kind fleet.ManifestKind, raw []byte) bundle.Tree {
@@ -342,7 +343,7 @@ func rolloutTrees(v *state.View) map[slot]bundle.Tree {
 				t.Blobs[b.Metadata] = metadata()
 			}
 		}
-		// nodes may have kill switches that are newer than the snapshot
+		// After a restore, even an empty tree is needed: nodes may have kill switches that are newer than the snapshot.
 		if r, ok := switches[g.Name]; ok || cluster.Incarnation > 1 {
 			add(g.Name, fleet.ManifestKillSwitch, r.SwitchBundle().Encode())
 		}

@@ -185,8 +185,8 @@ func (s *Files) Open(d fleet.Digest) (*os.File, error) {
 	return f, nil
 }
 
-// Rules returns the content of a stored managed rules file, or fleet.ErrNotFound. It does not read larger files into
-// memory.
+// Rules returns the content of a stored managed rules file, or fleet.ErrNotFound. A file larger than managed.MaxBytes,
+// such as a binary, is not read and yields fleet.ErrTooLarge.
 func (s *Files) Rules(d fleet.Digest) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,7 +219,7 @@ func errFileMissing(d fleet.Digest) error {
 	return fleet.NewError(fleet.ErrNotFound, "digest", "file %s is not available on this member", d.Short())
 }
 
-// Digests returns the intact files, including uploads whose release is not published yet.
+// Digests returns the digests of the intact files, including uploads whose release is not published yet.
 func (s *Files) Digests() []fleet.Digest {
 	digests := []fleet.Digest{}
 	entries, _ := os.ReadDir(s.Dir) // the directory is created by the first Put

@@ -157,8 +157,8 @@ func (l *Library) Refresh(v *state.View) error {
 	defer l.mu.Unlock()
 	written := l.store.ChangedAt(inputs...) > l.index
 	l.index, l.err = v.Index(), errors.Join(errs...)
-	// Limit derivation to a quarter of a core under heavy writes. The delay is based on CPU time so that a busy machine
-	// does not prolong it further.
+	// Limit derivation to a quarter of a core under heavy writes. The delay is based on CPU time, because elapsed time
+	// would lengthen it on a busy machine.
 	now := time.Now()
 	if written { // a refresh without input changes must not delay the next real change
 		l.due = now.Add(max(minDeriveInterval, 3*work))
@@ -260,8 +260,8 @@ func (l *Library) GroupManifests(v *state.View, g fleet.GroupName) ([]fleet.Sign
 	return l.NodeManifests(v, g, "")
 }
 
-// NodeManifests returns the signed manifests for a node. The canary node gets the canary manifest of each kind that has
-// one. Otherwise a node gets its group's manifest.
+// NodeManifests returns the signed manifests for a node, one per kind. The node gets the canary manifest if it is the
+// canary for that kind, and its group's manifest otherwise.
 func (l *Library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
 	var manifests []fleet.SignedManifest
 	for _, kind := range fleet.ManifestKinds {

@@ -98,7 +98,8 @@ func nodePermissions(n fleet.NodeID, g fleet.GroupName) *server.Permissions {
 	}
 }
 
-// logger forwards the NATS server's warnings and errors to slog.
+// logger forwards the NATS server's warnings to slog at debug level, its errors at warning level and its fatal errors
+// at error level. It discards all other messages.
 type logger struct{ log *slog.Logger }
 
 func (l *logger) Noticef(string, ...any) {}

@@ -314,7 +314,7 @@ func (b *Bus) countBytes(ctx context.Context, direction metric.AddOption, payloa
 	b.bytes.Add(ctx, int64(len(payload)), direction)
 }
 
-// Connected is a readiness check that returns an error if the member's connection is down.
+// Connected returns an error if the member's connection to its embedded server is down.
 func (b *Bus) Connected(context.Context) error {
 	if s := b.conn.Status(); s != nats.CONNECTED {
 		return fmt.Errorf("%w: connection to the embedded nats server is %s", fleet.ErrUnavailable, s)

@@ -64,7 +64,8 @@ func (f *peerFetcher) serveBlob(ctx context.Context, m *nats.Msg, lib Library) {
 	_ = m.RespondMsg(reply)
 }
 
-// enqueue adds m to the waiters for a peer request. If that fails, m is rejected with notFound.
+// enqueue adds m to the waiters for a peer request, and starts the request if m is the first. If a limit is reached or
+// the request fails, m is rejected with notFound.
 func (f *peerFetcher) enqueue(ctx context.Context, m *nats.Msg, notFound error) {
 	key := m.Subject + " " + string(m.Data)
 	f.mu.Lock()
@@ -131,7 +132,8 @@ func (f *peerFetcher) Blob(d fleet.Digest) ([]byte, error) {
 		d.Short())
 }
 
-// servePeer responds to another member if the blob is available locally.
+// servePeer responds to another member if the blob is available locally. Otherwise it sends nothing, because the
+// requester uses the first response from any member.
 func (f *peerFetcher) servePeer(m *nats.Msg, lib Library) {
 	if !hasSafeReply(m, anyInbox) {
 		return

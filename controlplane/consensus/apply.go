@@ -97,8 +97,9 @@ func (n *Node) ReadIndex(ctx context.Context) (uint64, error) {
 
 // confirmLeader returns nil when a majority of the voters has acknowledged this member as leader.
 //
-// VerifyLeader (hashicorp/raft 1.7.3) also counts the responses of nonvoters. While there is one, a barrier is committed
-// instead, which costs a log write. The configuration is checked again afterwards because a nonvoter may have been added.
+// VerifyLeader (hashicorp/raft 1.7.3) also counts the responses of nonvoters. While the cluster has a nonvoter,
+// confirmLeader commits a barrier instead, which costs a log write. It checks the configuration again after
+// VerifyLeader, because a nonvoter may have been added in the meantime.
 func (n *Node) confirmLeader(ctx context.Context) error {
 	if !n.hasNonvoter() {
 		if err := n.await(ctx, func() raft.Future { return n.raft.VerifyLeader() }, nil); err != nil {
@@ -173,7 +174,7 @@ func timeoutOf(ctx context.Context) time.Duration {
 	return enqueueTimeout
 }
 
-// propose is await for requests that append to the log. It blocks during a leadership transfer.
+// propose is like await, for requests that append to the log. It blocks during a leadership transfer.
 func (n *Node) propose(ctx context.Context, start func() raft.Future) error {
 	if err := n.gate.enter(ctx, n.closing); err != nil {
 		return notStartedError{err}
@@ -239,7 +240,8 @@ func (n *Node) translateError(op string, err error) error {
 	return fmt.Errorf("%s: %w: %w", op, fleet.ErrUnavailable, err)
 }
 
-// translateWriteError is translateError for log writes. It adds ErrOutcomeUnknown if the write may have taken effect.
+// translateWriteError is like translateError, for log writes. It adds ErrOutcomeUnknown if the write may have taken
+// effect.
 func (n *Node) translateWriteError(op string, err error) error {
 	for _, definite := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, definite) {

@@ -199,8 +199,8 @@ func (p *promoter) CalculatePromotionsAndDemotions(c *autopilot.Config, s *autop
 	return changes
 }
 
-// FilterFailedServerRemovals implements autopilot.Promoter. It retains servers that are missing from the state. They
-// are joining or leaving, and the leader completes those operations.
+// FilterFailedServerRemovals implements autopilot.Promoter. It retains servers that are in the Raft configuration but
+// not in the member list. They are joining or leaving, and the leader completes those operations.
 func (*promoter) FilterFailedServerRemovals(
 	_ *autopilot.Config, _ *autopilot.State, failed *autopilot.FailedServers,
 ) *autopilot.FailedServers {

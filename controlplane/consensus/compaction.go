@@ -63,9 +63,11 @@ func (g *logGrowth) entriesAtLimit() uint64 {
 }
 
 // runCompaction takes a snapshot whenever the log grows by the byte limit, until Close. It retains at most as many
-// trailing entries as it took to reach the limit. Snapshots are throttled until the log grows by the limit again. The
-// log therefore stays below three times the limit, plus the entries that arrive during an unthrottled snapshot, plus
-// TrailingLogs small entries.
+// trailing entries as it took to reach the limit. A snapshot is throttled, unless the log grows by the limit again
+// while the snapshot is being written.
+//
+// The log therefore stays below three times the limit, apart from the entries that arrive during an unthrottled
+// snapshot and up to TrailingLogs small entries.
 func (n *Node) runCompaction(trailing uint64) {
 	for {
 		select {

@@ -14,17 +14,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// trackedFSM wraps the state machine and tracks the last applied command. raft.AppliedIndex only reports the last entry
-// queued for it.
+// trackedFSM wraps the state machine and tracks the last applied command. raft.AppliedIndex is not sufficient, because
+// it includes entries that are only queued for the state machine.
 //
-// It also persists that index. Raft learns the commit index from a leader, so a member restarted without a quorum would
-// otherwise be limited to its last snapshot. resume uses the persisted index to restore the previous state.
+// trackedFSM also persists that index. Raft learns the commit index from a leader, so a member restarted without a
+// quorum would otherwise be limited to its last snapshot. resume uses the persisted index to restore the previous
+// state.
 type trackedFSM struct {
 	fsm     raft.FSM
 	log     *slog.Logger
 	observe func(time.Duration)
-	// mark persists the applied index, and is nil for an in-memory log. It is not synced, because a lagging mark only
-	// replays fewer entries.
+	// mark persists the applied index. It is nil for an in-memory log. It is not synced, because a stale mark only
+	// makes resume replay fewer entries.
 	mark *watermark
 	// growth counts every applied command.
 	growth *logGrowth

@@ -85,8 +85,8 @@ func rewriteVote(req *raft.RequestVoteRequest) *raft.RequestVoteRequest {
 	return &out
 }
 
-// rewritePreVote is rewriteVote for pre-votes, which always require an ID. A candidate that is not a voter in c is
-// given the ID of a voter. Raft uses that ID only for the membership check.
+// rewritePreVote is like rewriteVote, for pre-votes, which always require an ID. A candidate that is not a voter in c
+// is given the ID of a voter. Raft uses that ID only for the membership check.
 func rewritePreVote(req *raft.RequestPreVoteRequest, c raft.Configuration) *raft.RequestPreVoteRequest {
 	out, other := *req, []byte(nil)
 	for _, s := range c.Servers {

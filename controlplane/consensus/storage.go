@@ -170,7 +170,8 @@ func (d *disk) checkSnapshot(o Options) (uint64, error) {
 	return metas[0].Index, r.Close()
 }
 
-// corrupt returns a fleet.ErrCorrupt with instructions to rejoin and recover the data from the other members.
+// corrupt returns a fleet.ErrCorrupt that tells the operator to rejoin the member, which restores its data from the
+// other members.
 func (o Options) corrupt(format string, args ...any) error {
 	return fleet.NewError(fleet.ErrCorrupt, "dir",
 		"write-ahead log of member %[1]s is corrupt (%[2]s): move %[3]s aside and rejoin: fleetctl cluster remove "+

@@ -79,8 +79,8 @@ func (v *verifiedLog) close() error {
 	return v.replace(nil)
 }
 
-// isCheckpoint reports whether l ends a range. Followers rely on the extension that the leader wrote, so they verify
-// nothing if the leader does not.
+// isCheckpoint reports whether l ends a range. Only the leader chooses checkpoints by index. A follower recognizes them
+// by the extension that the leader wrote to the entry.
 func (v *verifiedLog) isCheckpoint(l *raft.Log) (bool, error) {
 	r := v.raft.Load()
 	return len(l.Extensions) > 0 || l.Index%v.every == 0 && r != nil && r.State() == raft.Leader, nil

@@ -185,11 +185,12 @@ func unsealIfTorn(file string, index int64) (complete bool, err error) {
 }
 
 // watermark persists a log index. For the write-ahead log, it is the last index known to be stored. On open, raft-wal
-// treats corruption in the last segment as a torn write and silently drops the remaining entries, even acknowledged
-// ones. That could lose committed data. The watermark distinguishes the two cases.
+// treats corruption in the last segment as a torn write and silently drops the remaining entries, even if they were
+// acknowledged. That could lose committed data. A log that ends below the watermark is corrupt, not torn.
 //
-// It is written without fsync after each append, so it survives a process crash but may lag after a power failure. It
-// can then miss corruption, but never reports a false positive. It is lowered and synced before entries are deleted.
+// The watermark is written without fsync after each append, so it survives a process crash but may lag after a power
+// failure. It can then miss corruption, but never reports a false positive. It is lowered and synced before entries are
+// deleted.
 type watermark struct{ file *os.File }
 
 const watermarkBytes = 12

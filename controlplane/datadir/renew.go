@@ -15,8 +15,8 @@ import (
 // renewInterval is how often a member checks its certificates, which are valid for a year.
 const renewInterval = time.Hour
 
-// Renewer renews a member's certificates before they expire. Members created on the same day would otherwise all drop
-// out of the cluster at once.
+// Renewer renews a member's certificates before they expire. Without renewal, members that were created on the same day
+// would all drop out of the cluster at once.
 type Renewer struct {
 	Dir      Dir
 	Identity Identity

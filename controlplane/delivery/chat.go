@@ -30,8 +30,8 @@ type service interface {
 	Send(message string, params *types.Params) error
 }
 
-// chatService returns the service for the target URL, using the sender's HTTP client. fleet.ChatServices excludes
-// services with a fixed client, because their connections could not be checked.
+// chatService returns the service for the target URL, set up to use the sender's HTTP client. fleet.ChatServices
+// excludes services whose client cannot be replaced, because the addresses that they dial could not be checked.
 func (l *sender) chatService() (service, error) {
 	start := func(s service) (service, error) { return s, s.Initialize(l.target.URL, discardLogger{}) }
 	switch l.target.URL.Scheme {
@@ -89,8 +89,8 @@ func (discardLogger) Printf(string, ...any) {}
 // Println implements types.StdLogger.
 func (discardLogger) Println(...any) {}
 
-// slackHook sends shoutrrr's Slack payload with the sender's client, because shoutrrr's Slack service has a fixed
-// client.
+// slackHook sends shoutrrr's Slack payload with the sender's HTTP client. The client of shoutrrr's own Slack service
+// cannot be replaced.
 type slackHook struct {
 	l      *sender
 	config slack.Config

@@ -23,7 +23,7 @@ type sender struct {
 	// last and lastErr record the latest round trip, because the chat libraries return opaque errors.
 	last    *http.Response
 	lastErr error
-	// ctx applies to requests from libraries that take no context. It is nil otherwise.
+	// ctx is applied to the requests of chat libraries, which take no context. It is nil for other deliveries.
 	ctx context.Context
 }
 
@@ -66,7 +66,8 @@ func (l *sender) tlsConfig() *tls.Config {
 // errRetryBlocked stops libraries from retrying. The leader schedules and counts retries.
 var errRetryBlocked = errors.New("only one request per delivery is allowed")
 
-// limitedTransport limits responses to maxResponseBytes and records the result of each round trip.
+// limitedTransport limits responses to maxResponseBytes and records the result of each round trip. It allows a chat
+// library only one request.
 type limitedTransport struct {
 	l  *sender
 	rt http.RoundTripper

@@ -16,7 +16,8 @@ import (
 // handoverPollInterval is how often a stopping member checks whether the new leader has registered the nodes.
 const handoverPollInterval = 200 * time.Millisecond
 
-// handOver releases the shared registrations from this member's leadership that the new leader has taken over.
+// handOver releases the node registrations that this member created as the leader and that the new leader has taken
+// over.
 func (r *Registrar) handOver(ctx context.Context) error {
 	names := map[string]bool{}
 	for _, k := range r.known {
@@ -44,8 +45,8 @@ func (r *Registrar) handOver(ctx context.Context) error {
 	return nil
 }
 
-// takenOver returns the objects that another member has also registered at a different agent, and the service IDs that
-// it has overwritten at the same agent.
+// takenOver returns the registrations that another member has taken over. elsewhere holds the members or nodes that it
+// has also registered at a different agent. here holds the service IDs that it has overwritten at this member's agent.
 func (r *Registrar) takenOver(ctx context.Context, name string) (elsewhere, here map[string]bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -79,7 +80,7 @@ func (r *Registrar) belongsToCluster(e *api.ServiceEntry) bool {
 }
 
 // sweep handles orphaned registrations. It adopts those left by an earlier run of this member. On the leader, it also
-// deregisters members and nodes that no longer exist.
+// deregisters members and nodes that no longer exist in the cluster.
 func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -115,8 +116,8 @@ func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 	return r.sweepCatalog(ctx, in, local)
 }
 
-// sweepCatalog removes critical registrations of deleted members and nodes at other agents. A live agent restores its
-// entry until it expires, which is harmless. A dead agent would never remove it.
+// sweepCatalog removes the unhealthy registrations of deleted members and nodes at other agents, because a dead agent
+// would never remove them. A live agent adds its entry back to the catalog until the entry expires, which is harmless.
 func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[string]*api.AgentService) error {
 	for name, objects := range in.Objects {
 		entries, _, err := r.c.api.Health().Service(name, "", false, (&api.QueryOptions{}).WithContext(ctx))
@@ -138,8 +139,9 @@ func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[str
 	return nil
 }
 
-// Stop deregisters this member and must be called after Run returns. If hasPeers is set, it waits until ctx ends for
-// another member to take over the node registrations. Without a takeover, they turn critical when their TTL expires.
+// Stop deregisters this member and must be called after Run returns. If hasPeers is set, it waits for another member to
+// take over the node registrations, at most until ctx ends. Without a takeover, they turn critical when their TTL
+// expires.
 func (r *Registrar) Stop(ctx context.Context, hasPeers bool) error {
 	var errs []error
 	shared := false

@@ -163,7 +163,7 @@ func (r *Registrar) reconcile(ctx context.Context) error {
 	wanted := map[string]bool{}
 	for _, s := range in.Services {
 		if s.Shared && !in.IsLeader && (in.HasOtherLeader || r.known[r.id(s)] == nil) {
-			continue // without a leader, the previous leader continues, because nodes still serve traffic
+			continue // the leader registers the nodes; while there is none, the previous leader refreshes them
 		}
 		wanted[r.id(s)] = true
 		if err := r.try("register", s, func() error { return r.sync(ctx, s) }); err != nil {
@@ -212,7 +212,7 @@ func (r *Registrar) try(verb string, s Service, do func() error) error {
 
 // rejectionError returns the first recorded rejection and the number of others.
 func (r *Registrar) rejectionError() error {
-	// no longer attempted
+	// Forget the rejections of operations that are no longer attempted.
 	maps.DeleteFunc(r.rejected, func(_ string, prev rejection) bool { return r.o.Now().Sub(prev.at) > 2*r.o.TTL })
 	keys := slices.Sorted(maps.Keys(r.rejected))
 	switch len(keys) {

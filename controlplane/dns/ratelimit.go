@@ -48,8 +48,8 @@ func (b *bucket) take(now time.Time, rate float64) bool {
 	return true
 }
 
-// limiter implements response rate limiting per UDP client network, against reflection attacks, and a total query
-// limit.
+// limiter limits the response rate per UDP client network, which mitigates reflection attacks. It also limits the total
+// query rate.
 type limiter struct {
 	perClient, total float64
 	exempt           []netip.Prefix

@@ -11,14 +11,14 @@ import (
 // Withdrawn contains the regions that are withdrawn from DNS.
 type Withdrawn = map[fleet.RegionName]*fleet.RegionWithdrawal
 
-// Advance returns the next state of a record set and the time at which to evaluate it again, or zero if only a change
-// requires that. nodes are the nodes of the set's group and regions, known is false for a new set, and now is the
+// Advance returns the next state of a record set and the time at which to evaluate it again. That time is zero if no
+// node is baking. nodes are the nodes of the set's group and regions, known is false for a new set, and now is the
 // leader's time.
 //
 // A new node joins as soon as it is healthy. A removed node must stay healthy for the bake time before it returns,
-// unless the set would be empty. If more than half of the eligible nodes are unhealthy, the panic threshold suspends
-// health-based removal. So many failures suggest a partition from the control plane, which does not stop nodes from
-// serving.
+// unless the set would be empty. If more than half of the eligible nodes are unhealthy (the panic threshold), the set
+// is frozen and no node is removed for its health. So many failures suggest a partition from the control plane, which
+// does not stop nodes from serving.
 func Advance(
 	set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn, bake time.Duration, now time.Time,
 ) (fleet.DNSSet, time.Time) {
@@ -106,7 +106,8 @@ func unhealthyReason(n fleet.Node) string {
 
 // plan classifies the nodes of a record set.
 type plan struct {
-	// eligible are the nodes that should be in DNS. expected is their number, and healthy the number of healthy ones.
+	// eligible are the nodes that should be in DNS. expected is their number, and healthy is how many of them are
+	// healthy.
 	eligible          []fleet.Node
 	expected, healthy int
 	// excluded maps the nodes that must not be in DNS to the reason.
@@ -140,8 +141,8 @@ func newPlan(set fleet.DNSSet, nodes []fleet.Node, withdrawn Withdrawn) plan {
 	return p
 }
 
-// Without returns serving without the late nodes. If that would remove more than half, it returns serving unchanged,
-// because the control plane is then the more likely cause.
+// Without removes the nodes in late, which do not serve a pending ACME challenge yet, from serving. If that would
+// remove more than half, it returns serving unchanged, because the fault is then more likely in the control plane.
 func Without(serving []fleet.Node, late []fleet.NodeID) []fleet.Node {
 	remaining := slices.DeleteFunc(slices.Clone(serving), func(n fleet.Node) bool { return slices.Contains(late, n.ID) })
 	if len(remaining) == 0 || 2*len(remaining) < len(serving) {

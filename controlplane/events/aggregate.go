@@ -20,7 +20,7 @@ import (
 
 // Aggregation limits.
 const (
-	// MaxGroups limits the groups of an aggregation, whose cardinality attackers control.
+	// MaxGroups limits the groups of an aggregation, because attackers control how many distinct values there are.
 	MaxGroups    = 50_000
 	maxParts     = 8
 	maxValues    = 100
@@ -427,8 +427,9 @@ func (s *Store) Suspects(
 	return out, nil
 }
 
-// countedTypes returns the attack types that a trigger counts. Two types are opt-in: blocked sources would keep a
-// listed address listed, and information leaks would list the clients of a broken page.
+// countedTypes returns the attack types that a trigger counts. Two types count only if the trigger names them. Blocked
+// source events would keep an address on its list forever, and information leaks would list the clients of a broken
+// page.
 func countedTypes(t fleet.TriggerSpec) []fleet.AttackType {
 	if len(t.AttackTypes) > 0 {
 		return t.AttackTypes

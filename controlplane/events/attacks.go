@@ -353,7 +353,7 @@ func (s *Store) Attack(ctx context.Context, tenant fleet.TenantID, id fleet.Atta
 	return f.attack(), nil
 }
 
-// attackAt returns the whole attack that spans at, or a fragment without hits.
+// attackAt returns the whole attack of group that includes the time at, or a fragment without hits if there is none.
 func (s *Store) attackAt(ctx context.Context, shards []shard, group string, at time.Time) (fragment, error) {
 	for _, sh := range shards {
 		if sh.name != allDays && sh.name != dayOf(at) {

@@ -19,8 +19,9 @@ type accountKey struct {
 	day, tenant, node, boot string
 }
 
-// account holds the sums from stored events (stored, sampled, dropped) and the node's running count. base is that count
-// before the first event, and total is the count as of event last.
+// account holds the sums from stored events (stored, sampled and dropped) and the node's running count of detected
+// hits. base is the running count before the first stored event. total is the running count at the newest stored event,
+// whose sequence number is last.
 type account struct {
 	stored, sampled, base, total, last uint64
 	dropped                            map[string]uint64
@@ -130,7 +131,8 @@ type nodeTotals struct {
 	totals []fleet.SpoolTotal
 }
 
-// reportTTL is how long the last report of an unreachable node counts, because its spool may still be recovered.
+// reportTTL is how long the last report of an unreachable node is included in the ledger. The node's spool may still be
+// recovered in that time.
 const reportTTL = 30 * 24 * time.Hour
 
 // Report records the spool totals of a node's report. It does no I/O.
@@ -173,7 +175,8 @@ const (
 	ledgerCheckAccounts = 5_000_000
 )
 
-// checkLedger updates the metric of unaccounted hits. Only the projection calls it.
+// checkLedger updates the metric of unaccounted hits, at most once per ledgerCheckInterval. It is not safe for
+// concurrent use, and only the projection calls it.
 func (s *Store) checkLedger(ctx context.Context) {
 	now := s.o.Now()
 	if now.Sub(s.ledgerChecked) < ledgerCheckInterval && !now.Before(s.ledgerChecked) {
@@ -205,7 +208,8 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("read ledger: %w", err)
 	}
-	// Read the reports first. Their events may be stored in the meantime, but not the reverse.
+	// Read the reports before the accounts. Spooled events may be stored in the meantime, but stored events never
+	// return to a spool.
 	totals := s.reportedTotals(q)
 	settled, err := s.settled(ctx, q.Node)
 	if err != nil {
@@ -220,7 +224,7 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 			accounts[k] = &account{}
 		}
 	}
-	if s.Shared() { // events from before a shared store existed are unrecoverable, whereas a local store repairs them
+	if s.Shared() { // exclude hits that predate the shared store; only a local store can fetch older events
 		for k, a := range accounts {
 			a.total -= min(a.total, a.base)
 			totals[k] -= min(totals[k], a.base)
@@ -287,7 +291,8 @@ func (s *Store) reportedTotals(q LedgerQuery) map[accountKey]uint64 {
 	return out
 }
 
-// settled returns each boot's sequence number up to which events are stored or lost on all members.
+// settled returns, for each boot, the sequence number up to which every event is either stored here or lost on all
+// members.
 func (s *Store) settled(ctx context.Context, node fleet.NodeID) (map[bootKey]uint64, error) {
 	out := map[bootKey]uint64{}
 	read := func(query string, fn func(k bootKey, n uint64)) error {

@@ -40,7 +40,8 @@ const (
 	// Advisory locks that coordinate the members. The keys are arbitrary.
 	lockSchema = "SELECT pg_advisory_xact_lock(7236001)"
 	lockMarks  = "SELECT pg_advisory_xact_lock(7236002)"
-	// lockAttacks is taken after the events are inserted, so that its holder never waits for another transaction.
+	// lockAttacks serializes the updates to the attacks and the ledger of one stripe. It is taken after the events are
+	// inserted, so that its holder never waits for another transaction.
 	lockAttacks = "SELECT pg_advisory_xact_lock(7236003 + 256 * $1::int)"
 )
 
@@ -180,8 +181,9 @@ func column[T any](rows [][]any, c int) []T {
 
 func (e *postgres) dialect() dialect { return postgresDialect }
 
-// A batch is split into about lanes concurrent transactions of at least minLaneRows rows. Tenants are hashed into
-// stripes, each with its own attack and ledger lock, to reduce contention.
+// put hashes tenants into stripes, each with its own lockAttacks, to reduce contention. It writes each stripe in one or
+// more concurrent transactions. A transaction takes at most 1/lanes of the batch or minLaneRows rows, whichever is
+// more.
 const (
 	minLaneRows = 100
 	lanes       = 2

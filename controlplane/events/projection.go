@@ -32,7 +32,7 @@ type ProjectionOptions struct {
 const (
 	// MaxBatch is the maximum number of events per batch.
 	MaxBatch = 1000
-	// maxFetched limits the bytes in flight per fetch.
+	// maxFetched limits the bytes that the consumer buffers.
 	maxFetched = 8 << 20
 	// batchDelay is how long a batch waits for more messages. Large batches cost about a third as much per event.
 	batchDelay = 50 * time.Millisecond
@@ -118,8 +118,8 @@ func (p *Projection) consumer(ctx context.Context) (jetstream.Consumer, error) {
 	return cons, nil
 }
 
-// consume stores messages until an error occurs. It uses one continuous subscription: under load, the end of a single
-// fetch can overtake its last messages, which then wait for ackWait and stall the watermarks.
+// consume stores messages until an error occurs. It uses one continuous subscription instead of separate fetches. Under
+// load, the end of a fetch can arrive before its last messages, which then wait for ackWait and stall the watermarks.
 func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error {
 	flow, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -143,7 +143,7 @@ func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error
 		case m := <-incoming:
 			p.project(ctx, gather(m, incoming))
 		case <-check.C:
-			_, _ = p.consumer(ctx) // adds replicas; the subscription reports a deleted stream
+			_, _ = p.consumer(ctx) // adds replicas if possible; on a deleted stream, the subscription fails anyway
 			p.o.Store.checkLedger(ctx)
 		case <-flow.Done():
 			return fmt.Errorf("fetch events: %w", context.Cause(flow))
@@ -275,8 +275,8 @@ func (p *Projection) store(ctx context.Context, b batch) error {
 	return err
 }
 
-// acknowledge sends a boot's watermark to its node, even if the batch had no new events. That is how a resend recovers
-// a lost acknowledgment.
+// acknowledge sends a boot's watermark to its node, even if the batch had no new events. A node that missed an
+// acknowledgment resends its events and so receives the watermark again.
 func (p *Projection) acknowledge(ctx context.Context, k bootKey) error {
 	voters := p.o.Voters()
 	if p.o.Store.Shared() {
@@ -330,8 +330,9 @@ func EnsureStream(ctx context.Context, js jetstream.JetStream, replicas int) err
 	return nil
 }
 
-// ensureStream creates a missing stream, and adds replicas to an existing stream when members are available. It falls
-// back to a single replica, because delivering events matters more than redundancy.
+// ensureStream creates the stream if it is missing, and adds replicas to an existing stream when members are available.
+// If it cannot create a replicated stream, it creates a single replica, because delivering events matters more than
+// redundancy.
 func ensureStream(ctx context.Context, js jetstream.JetStream, replicas int) error {
 	want := streamConfig(replicas).Replicas
 	st, err := js.Stream(ctx, Stream)

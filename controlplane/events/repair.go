@@ -47,8 +47,9 @@ const (
 	maxBatchRepair = 1000
 )
 
-// Repair fetches from other members the events that this member missed or lost with its disk. It covers events
-// acknowledged without this member, and idle boots that only peers know.
+// Repair fetches from other members the events that this member missed or lost with its disk. It finds them in two
+// ways. An active node reports a watermark above this member's, and the Projection records the difference. For an idle
+// boot, Repair compares watermarks with the other members.
 type Repair struct {
 	o        RepairOptions
 	repaired func(ctx context.Context, n int)
@@ -104,7 +105,8 @@ func (r *Repair) Run(ctx context.Context) error {
 	return nil
 }
 
-// compare records as missing the events of idle boots that only peers have. It is incomplete while any boot is active.
+// compare records as missing the events of idle boots that only other members have. complete is false if a member was
+// unreachable or a boot was skipped because it is still active.
 func (r *Repair) compare(ctx context.Context) (complete bool, err error) {
 	complete = true
 	for _, other := range r.o.Peers.Others() {
@@ -175,7 +177,8 @@ func (r *Repair) fill(ctx context.Context) error {
 	return failed
 }
 
-// fillPart returns nil once the part is complete or every peer has been queried.
+// fillPart fetches a part from the other members. It returns nil once the part is complete or every member has
+// responded. Events that are still missing then are lost.
 func (r *Repair) fillPart(ctx context.Context, part Span) error {
 	if stored, err := r.o.Store.countStored(ctx, part); err != nil || stored == part.To-part.From+1 {
 		return err // already complete

@@ -169,7 +169,8 @@ func (s *Store) Put(ctx context.Context, evs []fleet.Event) error {
 	if err != nil {
 		return fmt.Errorf("put events: %w", s.engine.wrapErr(err))
 	}
-	// Advance the watermark after the events. A crash in between leaves it behind until the node resends.
+	// Store the events before advancing the watermark. After a crash in between, the watermark lags until the node
+	// resends.
 	if _, err := s.marks.cover(ctx, spans, false); err != nil {
 		return fmt.Errorf("put events: %w", s.engine.wrapErr(err))
 	}
@@ -280,7 +281,7 @@ func (s *Store) prune(ctx context.Context) error {
 	return err
 }
 
-// expire deletes a tenant's events before day. Its ledger keeps the global retention.
+// expire deletes a tenant's events and attacks before day. The tenant's ledger entries remain for the global retention.
 func (s *Store) expire(ctx context.Context, tenant fleet.TenantID, day time.Time) error {
 	shards, release := s.engine.shards(firstDay, dayOf(day.Add(-1)))
 	defer release()
@@ -311,8 +312,8 @@ const (
 	jumpGracePeriod = 24 * time.Hour
 )
 
-// clock guards irreversible decisions, deleting and rejecting events, against clock jumps. After a jump it treats both
-// readings as possible for a day, so that operators can correct the clock.
+// clock protects irreversible decisions, such as deleting or rejecting events, against jumps of the wall clock. For a
+// day after a jump, it treats both the old and the new time as possible, so that operators can correct the clock.
 type clock struct {
 	now    func() time.Time
 	uptime func() time.Duration

@@ -24,7 +24,7 @@ type tail struct {
 	mu     sync.Mutex
 	closed bool
 	subs   []chan fleet.Event
-	// recent holds the IDs recently returned by unseen, and order their insertion order.
+	// recent holds the IDs that deduplicate returned recently, and order lists them oldest first.
 	recent map[fleet.EventID]bool
 	order  []fleet.EventID
 }
@@ -32,7 +32,7 @@ type tail struct {
 // maxRecent limits the IDs retained for deduplication.
 const maxRecent = 8192
 
-// deduplicate filters out the events that it returned recently.
+// deduplicate returns the events in evs that no recent call has returned.
 func (t *tail) deduplicate(evs []fleet.Event) (unseen []fleet.Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -188,7 +188,7 @@ func (s *Store) Positions(ctx context.Context, tenant fleet.TenantID, after Posi
 	return positions, nil
 }
 
-// positions is an index-only query.
+// positions returns up to limit positions of a tenant's events in this shard.
 func (sh shard) positions(ctx context.Context, tenant fleet.TenantID, after Position, limit int) ([]Position, error) {
 	at := after.Time.UnixNano()
 	rows, err := sh.db.QueryContext(ctx,
@@ -253,9 +253,9 @@ func (sh shard) at(ctx context.Context, p Position) (evs []fleet.Event, err erro
 	return evs, rows.Err()
 }
 
-// Settled returns the sequence number up to which a boot gets no more events, because each is stored or lost
-// everywhere. It trails the watermark while a Repair is fetching events. All stored events up to it have been sent to
-// subscribers.
+// Settled returns the sequence number up to which no more events of a boot will arrive, because each is either stored
+// here or lost on all members. It trails the watermark while a Repair is fetching events. All stored events up to that
+// number have been sent to subscribers.
 func (s *Store) Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error) {
 	s.writing.Lock()
 	defer s.writing.Unlock()

@@ -37,7 +37,7 @@ CREATE TABLE IF NOT EXISTS born (at INTEGER NOT NULL) STRICT;
 const (
 	// markRetention is how long the watermark of an inactive boot is retained.
 	markRetention = 365 * 24 * time.Hour
-	// maxRanges limits the ranges tracked above a gap. The node resends any that are dropped.
+	// maxRanges limits the ranges tracked above a gap. Further ranges are forgotten, and the node resends their events.
 	maxRanges = 1024
 	// gapAge is how long a sequence number must be missing to count as a gap rather than a pending resend.
 	gapAge = time.Minute

@@ -20,7 +20,7 @@ type StatsSource interface {
 	Stats(ctx context.Context, m fleet.Member) (apiv1.RaftStats, error)
 }
 
-// Autopilot has the leader loops that maintain the Raft configuration.
+// Autopilot provides the leader loops that maintain the Raft configuration.
 type Autopilot struct {
 	State *state.Store
 	Raft  *Raft
@@ -88,8 +88,8 @@ func (a *Autopilot) knownMembers() []consensus.KnownMember {
 	return out
 }
 
-// removeDead removes a member that has been unreachable for too long. Autopilot only probes the API, so a member whose
-// Raft port is reachable still votes and is left to the operator.
+// removeDead removes a member that has been unreachable for too long. Autopilot only probes the API. If the member's
+// Raft port is reachable, it may still vote, so removeDead returns an error and leaves the decision to the operator.
 func (a *Autopilot) removeDead(ctx context.Context, id fleet.MemberID) error {
 	if other, ok := a.State.Read().Member(id); ok && a.Raft.probeRaft(ctx, other.Raft) == nil {
 		return fleet.NewError(fleet.ErrConflict, "member",

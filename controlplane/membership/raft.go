@@ -128,8 +128,8 @@ func (r *Raft) VoterCount() int {
 }
 
 // Admit adds a member to the Raft configuration as a nonvoter or updates its address, provided that validate succeeds.
-// It rejects an unreachable member, which would otherwise silently never be promoted. Autopilot promotes the member
-// later.
+// Autopilot promotes the member later. Admit rejects a member whose Raft port is unreachable, because it would never be
+// promoted and the operator would see no error.
 func (r *Raft) Admit(ctx context.Context, id fleet.MemberID, addr string, validate func() error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -209,8 +209,7 @@ func (r *Raft) Remove(ctx context.Context, id fleet.MemberID, retire func() erro
 	return r.opts.Node.Remove(ctx, id)
 }
 
-// Voters returns the sorted IDs of the voters. It returns nil if the configuration cannot be read, which prevents
-// pruning.
+// Voters returns the sorted IDs of the voters, or nil if the configuration cannot be read.
 func (r *Raft) Voters() []fleet.MemberID {
 	suffrage, err := r.Suffrage()
 	var ids []fleet.MemberID

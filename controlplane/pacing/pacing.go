@@ -18,8 +18,8 @@ type Pacer struct {
 	stepStart time.Time
 }
 
-// Pause sleeps for three times the duration of the previous step, or until stop is closed. The first call only starts
-// the clock.
+// Pause sleeps for three times the duration of the previous step, but at most 100ms, or until stop is closed. The first
+// call only starts the clock.
 func (p *Pacer) Pause(stop <-chan struct{}) {
 	if !p.stepStart.IsZero() {
 		work := time.Since(p.stepStart)

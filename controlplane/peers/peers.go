@@ -47,7 +47,7 @@ func New(o Options) *Peers {
 	}}
 	p.blocking = p.transport.Clone()
 	p.blocking.ResponseHeaderTimeout = 0
-	// A connection that is never idle would outlive its certificate.
+	// Do not reuse connections: a connection that is never idle is never closed, and would outlive its certificate.
 	p.blocking.DisableKeepAlives = true
 	p.blocking.HTTP2 = &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 5 * time.Second} // detect dead peers
 	return p

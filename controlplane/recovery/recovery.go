@@ -49,8 +49,9 @@ type Plan struct {
 	Signed bool
 }
 
-// nextIncarnation returns an incarnation number greater than known. The lost majority may have started later
-// incarnations, so the default is the Unix time, which exceeds any restore count and always increases.
+// nextIncarnation returns an incarnation number greater than known. The lost members may have started incarnations that
+// this member does not know. The default is therefore the Unix time, which exceeds any counted incarnation number and
+// always increases.
 func (opts Options) nextIncarnation(known uint64) (uint64, error) {
 	if opts.Incarnation == 0 {
 		return max(known+1, uint64(max(opts.Now.Unix(), 0))), nil
@@ -119,8 +120,8 @@ func ParsePeers(text string) ([]consensus.Server, error) {
 	return out, nil
 }
 
-// Recover forces the stopped member in dir, whose Raft address is addr, to use peers as its entire configuration
-// and starts a new incarnation.
+// Recover replaces the Raft configuration of the stopped member in dir with peers, and starts a new incarnation. addr
+// is the member's Raft address, which must be among peers.
 func Recover(dir datadir.Dir, addr string, peers []consensus.Server, opts Options) (Plan, error) {
 	var plan Plan
 	if err := dir.CheckOwner(); err != nil {

@@ -40,7 +40,7 @@ type Store struct {
 	opts Options
 }
 
-// NewStore returns a Store. The caller runs its Files.
+// NewStore returns a Store. The caller must call Run on its Files to replicate the files.
 func NewStore(o Options) *Store {
 	s := &Store{opts: o}
 	s.Files = &blobs.Files{Dir: o.Dir, State: o.State, Logger: o.Logger, Now: o.Now, Fetch: s.fetchFile}
@@ -51,7 +51,7 @@ func NewStore(o Options) *Store {
 // arrange.
 const releaseExpiryWarning = 30 * 24 * time.Hour
 
-// Check reports whether nodes will accept new releases. It returns nothing if none was ever published.
+// Check reports whether nodes will accept new releases. It returns no checks if no release was ever published.
 func (s *Store) Check() []fleet.Check {
 	p, ok := s.opts.State.Read().NodeReleases()
 	if !ok {

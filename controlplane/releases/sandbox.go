@@ -63,7 +63,8 @@ func restrictThread(extra ...landlock.Rule) (err error) {
 // landlockNetworkABI is the first Landlock ABI version that restricts TCP (Linux 6.7).
 const landlockNetworkABI = 4
 
-// ProbeSandbox confines a thread to find out whether edgenode binaries can be sandboxed. The result has no name.
+// ProbeSandbox confines a thread to find out whether edgenode binaries can be sandboxed. The caller sets the Name of
+// the returned check.
 func ProbeSandbox() fleet.Check {
 	abi, err := ll.LandlockGetABIVersion()
 	if err == nil {

@@ -29,7 +29,7 @@ type Store struct {
 	puts  int
 }
 
-// hostKey includes the tenant, so that the next owner of a name does not see the endpoints of the previous one.
+// hostKey includes the tenant, so that the next owner of a hostname does not see the previous owner's endpoints.
 type hostKey struct {
 	tenant fleet.TenantID
 	name   fleet.HostName

@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// CAA checks whether the CAA records for name (RFC 8659, RFC 8657) allow ca to issue with the given challenge type. As
-// for a CA, the resolvers follow CNAMEs at each level.
+// CAA checks whether the CAA records for name (RFC 8659, RFC 8657) allow ca to issue with the given challenge type.
+// Like a CA, it queries name and then each parent domain, and lets the resolvers follow CNAMEs.
 func (r *Resolver) CAA(
 	ctx context.Context, name fleet.HostName, via fleet.ChallengeType, ca fleet.CAIdentity,
 ) fleet.DNSVerdict {
@@ -46,7 +46,7 @@ func caaLookupFailed(name string, err error) fleet.DNSVerdict {
 	return v
 }
 
-// evaluateCAA evaluates the relevant record set, the closest nonempty one.
+// evaluateCAA evaluates the relevant record set, which is the first nonempty set at the name or its parent domains.
 func evaluateCAA(set []*dns.CAA, wildcard bool, via fleet.ChallengeType, ca fleet.CAIdentity) fleet.DNSVerdict {
 	owner, tag := normalize(set[0].Hdr.Name), "issue"
 	if wildcard && slices.ContainsFunc(set, func(c *dns.CAA) bool { return strings.EqualFold(c.Tag, "issuewild") }) {

@@ -15,9 +15,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
-// CheckHost checks the certificate and traffic records that h's owner must point to zone. edge contains the edge's
-// addresses, which an apex or a flattened CNAME resolves to instead. DNS failures are reported in the finding. The only
-// error is the end of ctx.
+// CheckHost checks the certificate and traffic records that h's owner must point to zone. An apex or a flattened CNAME
+// may instead resolve to the addresses in edge. DNS failures are reported in the finding. CheckHost returns an error
+// only if ctx ends.
 func (r *Resolver) CheckHost(
 	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr,
 ) (fleet.DNSFinding, error) {
@@ -64,7 +64,7 @@ func (r *Resolver) hasOwnershipProof(ctx context.Context, h fleet.Host, zone fle
 	})
 }
 
-// checkTraffic checks where h resolves to. viaCNAME reports whether it does so through a CNAME to h's label.
+// checkTraffic checks whether h resolves to the edge. viaCNAME reports whether it does so through a CNAME to h's label.
 func (r *Resolver) checkTraffic(
 	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr,
 ) (v fleet.DNSVerdict, viaCNAME bool) {

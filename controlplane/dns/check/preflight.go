@@ -20,7 +20,7 @@ const maxProbes = 4
 
 // Preflight checks for problems that would make a CA reject an order for h with the given challenge type. Every
 // authoritative server must have the record, the edges must be reachable on port 80 (HTTP-01) or 443 (TLS-ALPN-01), and
-// CAA must allow the CA. CAA is skipped if ca has no domains. The only error is the end of ctx.
+// CAA must allow the CA. CAA is skipped if ca has no domains. Preflight returns an error only if ctx ends.
 func (r *Resolver) Preflight(
 	ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity,
 ) (fleet.DNSVerdict, error) {
@@ -143,7 +143,7 @@ func (r *Resolver) probeEdges(
 		}
 		if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EHOSTUNREACH) ||
 			errors.Is(err, syscall.EADDRNOTAVAIL) {
-			continue // this member has no route, for example no IPv6, but the CA may have
+			continue // this member has no route, for example without IPv6, but the CA may have one
 		}
 		return fleet.DNSVerdict{
 			Reason:  fleet.ReasonHTTPUnreachable,

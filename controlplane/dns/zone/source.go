@@ -111,8 +111,8 @@ func edgesOf(nodes []fleet.Node) []dns.Edge {
 	return edges
 }
 
-// incarnationStep is the serial increase per incarnation. It exceeds the number of writes between a backup and the loss
-// of a cluster.
+// incarnationStep is added to the serial for each incarnation, so that a restore does not lower the serial. It exceeds
+// the number of writes that are expected between a backup and the loss of a cluster.
 const incarnationStep = 1 << 24
 
 // Apex implements dns.Source.
@@ -163,8 +163,9 @@ func (z *Source) DCV(label string) (values []string, ok, current bool) {
 	return values, ok, current
 }
 
-// hostsForDCVLabel returns the live hosts that validate through label. These are the label's original host, which may
-// be deleted, and its wildcard or base name sibling.
+// hostsForDCVLabel returns the live hosts that validate through label. The candidates are the host for which the label
+// was issued and its sibling: a base name and its wildcard share a challenge name. The sibling can still use the label
+// after the original host is deleted.
 func hostsForDCVLabel(v *state.View, label string) []fleet.Host {
 	l, ok := v.Label(label)
 	if !ok {

@@ -55,7 +55,7 @@ type Manager struct {
 	keys *keys.Keys
 }
 
-// NewManager returns a Manager without a key. Call Open before any other method but Names.
+// NewManager returns a Manager without a key. Only Names may be called before Open.
 func NewManager(o Options) *Manager { return &Manager{opts: o} }
 
 // Open loads the key and returns the cluster's decrypted keys. It returns nil if the provider is unavailable. The state
@@ -116,7 +116,7 @@ func (m *Manager) missingKEKError(err error) error {
 		"member or from escrow; retrying every %s", m.opts.Source.loader.provider, err, m.opts.Source.pollInterval)
 }
 
-// reportMissingKEK marks the member as degraded and logs a change of cause.
+// reportMissingKEK marks the member as degraded, and logs the problem if it changed.
 func (m *Manager) reportMissingKEK(ctx context.Context, problem error) {
 	m.opts.Telemetry.Health.Degrade("kek", problem)
 	if m.opts.Source.set(problem, false) {
@@ -126,9 +126,9 @@ func (m *Manager) reportMissingKEK(ctx context.Context, problem error) {
 	}
 }
 
-// Run polls the provider. A member without the key returns ErrAvailable once the provider supplies a key that
-// decrypts the cluster's secrets. A member with the key continues to use its in-memory copy, so that traffic never
-// depends on the provider, and only warns about the effect of a restart.
+// Run polls the provider until ctx is done. On a member without the key, it returns ErrAvailable once the provider
+// supplies a key that decrypts the cluster's secrets. A member with the key continues to use its in-memory copy, so
+// that traffic never depends on the provider. If the provider fails, Run only warns that a restart would lose the key.
 func (m *Manager) Run(ctx context.Context) error {
 	if m.opts.Source.loader == nil {
 		return nil
@@ -225,7 +225,8 @@ func (m *Manager) findKeyHolder(ctx context.Context) (fleet.MemberID, bool) {
 	return "", false
 }
 
-// secretsRetry is the delay between attempts by a member that cannot decrypt the cluster's secrets.
+// secretsRetry is the delay between attempts to decrypt the cluster's secrets, or to transfer leadership to a member
+// that can.
 const secretsRetry = 500 * time.Millisecond
 
 // decryptSecrets decrypts the cluster's secrets. A member that missed a KEK rotation, or joined later, may temporarily

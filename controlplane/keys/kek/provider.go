@@ -19,9 +19,9 @@ import (
 // Provider supplies a member's key-encryption key. It is either the file or systemd credential named by kek_file, or
 // a key management service that unwraps the key.
 type Provider interface {
-	// Load returns the key. It is called at startup and periodically, never concurrently, and a result after ctx is
-	// done is discarded. Errors must not contain key material. fleet.ErrInvalid means that the key is malformed and is
-	// permanent. All other errors are retried.
+	// Load returns the key. It is called at startup and periodically, never concurrently. A result is discarded if ctx
+	// is already done. Errors must not contain key material. fleet.ErrInvalid means that the key is malformed, which is
+	// fatal at startup. All other errors are retried.
 	Load(ctx context.Context) (*keyring.KEK, error)
 	// String describes the provider in messages, for example "kek_file /etc/edgefleet/kek".
 	String() string

@@ -103,7 +103,7 @@ func Run(ctx context.Context, o Options) error {
 	return err
 }
 
-// handleCommands executes the supervisor's commands and calls cancel when the supervisor exits.
+// handleCommands executes the supervisor's commands and calls cancelRun when the supervisor exits.
 func (w *worker) handleCommands(ctx context.Context, cancelRun func()) {
 	defer cancelRun()
 	for o := range w.options.Commands {
@@ -156,7 +156,7 @@ func (w *worker) handlePanic(h *state.Host) {
 	if _, busy := w.reverting.LoadOrStore(h.Tenant, true); busy {
 		return
 	}
-	go func() { // applying a manifest may lock the store for a long time
+	go func() { // do not block the request: the store may be locked for a long time while it applies a manifest
 		defer w.reverting.Delete(h.Tenant)
 		w.store.RollBackRules(context.Background(), h.Tenant, h.Rules)
 		w.triggerHeartbeat()
@@ -190,7 +190,8 @@ func (w *worker) start(ctx context.Context) error {
 	if w.options.Notify != nil {
 		w.lifecycle.Start(ctx, "relay", w.runRelay)
 	}
-	// Register event delivery first so that it stops last. The session starts only once requests are being served.
+	// Register event delivery before the proxy, so that it stops after the proxy. The session starts only once requests
+	// are being served.
 	served := make(chan struct{})
 	w.lifecycle.Start(ctx, "session", func(ctx context.Context) error {
 		select {
@@ -380,12 +381,14 @@ type Options struct {
 	WrapInspector func(engine proxy.Inspector) proxy.Inspector
 	// Boot identifies this run of the worker. Event sequence numbers are scoped to it.
 	Boot string
-	// Instance identifies this run of the supervisor. It may be empty.
+	// Instance identifies this run of the supervisor, and changes when the supervisor replaces the worker on purpose.
+	// It may be empty.
 	Instance string
-	// Stop is closed to request a graceful stop. Run then serves for another DNSDrainDelay period, so resolver caches can
-	// expire, before it drains. It is optional. Canceling the context drains immediately.
+	// Stop is closed to request a graceful stop. Run then serves for Config.DNSDrainDelay, so that resolver caches can
+	// expire, and drains. Stop is optional. Canceling the context drains immediately.
 	Stop <-chan struct{}
-	// Ready is called once, after the worker has loaded its state. It blocks until the worker may report for the node.
+	// Ready is called once, after the worker has loaded its state. It blocks until the worker may accept clients and
+	// report for the node. It is optional.
 	Ready func() error
 	// Commands delivers the supervisor's commands after Ready. It is closed when the supervisor exits, which makes Run
 	// drain immediately. It is optional.

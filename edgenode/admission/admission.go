@@ -52,7 +52,7 @@ type Controller struct {
 	tenants map[fleet.TenantID]*tenant
 	// waiting holds the tenants that have queued jobs.
 	waiting map[*tenant]struct{}
-	// running counts the occupied slots, and expensive those of them that run expensive jobs.
+	// running counts the occupied slots. expensive counts those that run expensive jobs.
 	running, expensive int
 	reserved           int
 	decayed            time.Time
@@ -98,11 +98,11 @@ func New(o Options) *Controller {
 type Client struct {
 	Network netip.Prefix
 	// Background marks inspections that no request waits for. They have no backpressure, so they are accounted
-	// separately from the client's other inspections and use only the slots for expensive ones.
+	// separately from the client's other inspections and always count as expensive.
 	Background bool
 }
 
-// Ticket is the claim of one request on a Controller. It is safe for concurrent use.
+// Ticket is the handle through which one request acquires slots and memory. It is safe for concurrent use.
 type Ticket struct {
 	controller *Controller
 	client     *client

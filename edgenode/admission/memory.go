@@ -22,7 +22,7 @@ func (t *Ticket) Release(n int) {
 // drop its buffers. Reserve and Run fail from then on.
 func (t *Ticket) Evicted() <-chan struct{} { return t.evicted }
 
-// Err returns the reason for the eviction, or nil.
+// Err returns an error if the ticket was evicted or closed, and nil otherwise.
 func (t *Ticket) Err() error {
 	t.controller.mu.Lock()
 	defer t.controller.mu.Unlock()
@@ -46,7 +46,7 @@ func (t *Ticket) reserve(n int) error {
 	return nil
 }
 
-// release tolerates an eviction, which has released everything already.
+// release returns at most the bytes that t still holds, because an eviction may already have released them.
 func (t *Ticket) release(n int) { t.account(-min(n, t.reserved)) }
 
 func (t *Ticket) account(n int) {
@@ -69,7 +69,8 @@ func (t *Ticket) memoryError() error {
 	return ErrOverloaded
 }
 
-// heaviest returns the client with the most memory in the tenant with the most memory. The requester loses ties.
+// heaviest returns the client with the most memory in the tenant with the most memory. Ties select the requester and
+// its tenant, so that they cannot evict an equal.
 func (c *Controller) heaviest(requester *client) *client {
 	top := requester.tenant
 	for _, tn := range c.tenants {

@@ -14,10 +14,10 @@ const (
 	// waiting jobs and is replaced by the measured time.
 	baseCost = time.Millisecond
 	byteCost = 4 * time.Microsecond
-	// expensiveCost is the estimate from which a job is expensive.
+	// expensiveCost is the lowest estimate at which a job counts as expensive.
 	expensiveCost = 50 * time.Millisecond
-	// quotaTime is the recent inspection time from which all jobs of a client are expensive, whatever their size, and
-	// from which its timeouts count as ErrOverQuota.
+	// quotaTime is the threshold of recent inspection time for a heavy client. All jobs of such a client are expensive,
+	// whatever their size, and its timeouts count as ErrOverQuota.
 	quotaTime = 250 * time.Millisecond
 	// waiterBytes is reserved for each waiting job. It stands for the request's goroutine and bookkeeping, and bounds the
 	// length of the queue.
@@ -36,16 +36,19 @@ type job struct {
 	started, expensive bool
 }
 
-// Run waits for a slot, calls inspect in it and charges its CPU time to the ticket's client and tenant. size is
-// the number of bytes to inspect. Without calling inspect, Run returns the cause of ctx if that ends first, or an error
-// that wraps ErrOverloaded if the wait times out or the ticket is evicted.
+// Run waits for a slot, calls inspect and charges the CPU time to the ticket's client and tenant. size is the number of
+// bytes to inspect.
+//
+// If ctx ends first, Run returns its cause. If the wait times out or the ticket is evicted, Run returns an error that
+// wraps ErrOverloaded. In both cases inspect is not called.
 func (t *Ticket) Run(ctx context.Context, size int, inspect func()) error {
 	estimate := baseCost + time.Duration(size)*byteCost
 	j := &job{client: t.client, estimate: estimate, rank: time.Now().Add(estimate)}
 	if err := t.acquire(ctx, j); err != nil {
 		return err
 	}
-	// Elapsed time would include waiting for a CPU. On a saturated node that makes light clients look heavy.
+	// Measure the thread's CPU time. Elapsed time would include waiting for a CPU, which makes light clients look heavy
+	// on a saturated node.
 	runtime.LockOSThread()
 	start := t.controller.cpuTime()
 	defer func() {
@@ -102,7 +105,7 @@ func (t *Ticket) submit(j *job) (queued bool, err error) {
 	if t.err != nil {
 		return false, t.err
 	}
-	// No queued job is able to run, or it would have been started. So j overtakes none that could use the slot.
+	// Starting j at once is fair: any queued job that could use the slot would already have been started.
 	if c.canStart(j) {
 		c.start(j)
 		return false, nil
@@ -147,8 +150,8 @@ func (j *job) isExpensive() bool {
 	return j.estimate >= expensiveCost || j.client.used >= quotaTime || j.client.background
 }
 
-// canStart applies the three slot limits: for expensive jobs, for one tenant and for the node. Each leaves room under
-// the next, so that a tenant's cheap requests and other tenants find a slot.
+// canStart applies the three slot limits: for expensive jobs, for one tenant and for the node. Each limit is higher
+// than the previous limit, so slots remain for a tenant's cheap requests and for other tenants.
 func (c *Controller) canStart(j *job) bool {
 	cpus := c.options.CPUs
 	return c.running < 2*cpus+max(1, cpus/2) && j.client.tenant.running < 2*cpus && (c.expensive < cpus || !j.isExpensive())
@@ -200,7 +203,8 @@ func (c *Controller) next() *job {
 	return best
 }
 
-// nextOf returns the first job of the client that will have used the least time after it.
+// nextOf returns the next job of tn, or nil if none can start. It selects the client with the lowest sum of used time
+// and the estimate of its first runnable job.
 func (c *Controller) nextOf(tn *tenant) *job {
 	var best *job
 	for cl := range tn.waiting {
@@ -226,7 +230,7 @@ func (c *Controller) firstRunnable(cl *client) *job {
 			return j
 		}
 		if j.estimate < expensiveCost {
-			break // the limit that stops a small job stops all jobs of its client
+			break // the limit that blocks a cheap job also blocks the client's other jobs
 		}
 	}
 	return nil

@@ -35,7 +35,7 @@ const (
 	firstFD    = 3
 )
 
-// instanceEnv identifies this run of the supervisor.
+// instanceEnv passes the instance ID to the worker; see Worker.Instance.
 const instanceEnv = "EDGEFLEET_INSTANCE"
 
 // maxMessageBytes is the maximum size of a control message.
@@ -68,7 +68,7 @@ type Command struct {
 // Action is the action that a Command requests.
 type Action string
 
-// Actions. A ready worker waits for ActionServe.
+// Actions that a supervisor can request. A worker that has reported Ready waits for ActionServe.
 const (
 	// ActionServe starts accepting clients.
 	ActionServe Action = "serve"
@@ -148,7 +148,8 @@ func (c *Child) Close() error { return c.control.Close() }
 type Worker struct {
 	// Listeners are the inherited sockets by name. Except for Probe, they accept only after Ready has returned.
 	Listeners map[string]net.Listener
-	// Instance identifies this run of the supervisor.
+	// Instance identifies this run of the supervisor. It also changes when the supervisor replaces the worker on
+	// purpose, but not when it restarts a worker that crashed.
 	Instance string
 
 	control  *controlConn

@@ -154,7 +154,8 @@ func Save(dir string, k Keys, r fleet.EnrollResponse) error {
 }
 
 // Renew replaces the certificate, its key and the trust file. It preserves the incarnation, manifest keys and recovery
-// key pinned at enrollment: only the recovery key, not a renewal response, can change who signs manifests.
+// key that were pinned at enrollment. A renewal response cannot change the manifest keys; only a statement signed by
+// the recovery key can.
 func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 	if b, err := os.ReadFile(filepath.Join(dir, trustFile)); err == nil {
 		var pinned fleet.EnrollResponse

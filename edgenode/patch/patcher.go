@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// probeInterval is how often the restarted node is probed, for at most defaultStartTimeout.
+	// probeInterval is how often the restarted node is probed and the patch lock is retried. defaultStartTimeout is the
+	// default of Patcher.StartTimeout.
 	probeInterval       = time.Second
 	defaultStartTimeout = 5 * time.Minute
 	// rebootTimeout limits the wait for a reboot to begin.
@@ -73,7 +74,8 @@ func (j journal) errInProgress() error {
 		j.Plan.Name, j.State)
 }
 
-// advance returns j in state next or, if err is not nil, in the next state of the failure path.
+// advance returns j in state next. If err is not nil, it records the reason and ignores next: the node is started again
+// if it may have been stopped, and otherwise the plan fails.
 func (j journal) advance(next fleet.PatchState, err error) journal {
 	if err != nil {
 		j.Reason = strings.TrimPrefix(j.Reason+"; "+err.Error(), "; ")
@@ -166,7 +168,7 @@ func readJournal(dir string) (j journal, err error) {
 // runSteps executes steps until the plan is done or has failed.
 func (patcher *Patcher) runSteps(ctx context.Context, j journal) error {
 	if j.State == fleet.PatchInstalling {
-		j.State = fleet.PatchDraining // if the machine rebooted in the meantime, the node is running again
+		j.State = fleet.PatchDraining // drain again, because a reboot in the meantime would have started the node
 	}
 	for {
 		j.Since = time.Now().UTC().Truncate(time.Second)

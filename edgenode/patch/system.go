@@ -188,7 +188,7 @@ func (s System) osRelease() string {
 }
 
 func kernel() string {
-	var u syscall.Utsname // /proc/sys is hidden from services
+	var u syscall.Utsname // use uname(2), because /proc/sys is hidden from services
 	if syscall.Uname(&u) != nil {
 		return ""
 	}

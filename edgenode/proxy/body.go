@@ -40,7 +40,7 @@ type body struct {
 	mu sync.Mutex
 	// timeout limits one read. Zero means no limit.
 	timeout time.Duration
-	// deadline is that of the read in progress, or of the read that failed. Otherwise it is zero.
+	// deadline is the deadline of the read in progress or of the read that failed. Otherwise it is zero.
 	deadline time.Time
 	// finished is set when the handler returns. After that, a deadline would apply to the connection's next request.
 	finished bool
@@ -86,11 +86,11 @@ func (b *body) setDeadline(reading bool) bool {
 	if reading {
 		b.deadline = time.Now().Add(b.timeout)
 	}
-	_ = b.control.SetReadDeadline(b.deadline) // fails only on a closed connection, as the read will
+	_ = b.control.SetReadDeadline(b.deadline) // fails only on a closed connection, where the read fails too
 	return true
 }
 
-// allowSilence removes the timeout, also from a read in progress.
+// allowSilence removes the read timeout, including that of a read in progress.
 func (b *body) allowSilence() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -100,7 +100,8 @@ func (b *body) allowSilence() {
 	}
 }
 
-// finish sets the last deadline, which applies to a read in progress and to the server's own reads.
+// finish marks the handler as returned and sets the final read deadline. The deadline applies to a read in progress and
+// to the server's own reads.
 func (b *body) finish(deadline time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -184,7 +185,8 @@ func (x *exchange) maxBodyBytes() int64 {
 	return cmp.Or(x.host.Forwarding.MaxBodyBytes, x.proxy.limits.BodyBytes)
 }
 
-// openBody prepares the request body for inspection and forwarding. Until then, net/http handles an unread body.
+// openBody prepares the request body for inspection and forwarding. If a request is rejected before this call, net/http
+// handles its unread body.
 func (x *exchange) openBody() {
 	if seconds := x.host.Forwarding.IdleSeconds; seconds > 0 {
 		x.w.progress = time.Duration(seconds) * time.Second
@@ -198,7 +200,8 @@ func (x *exchange) openBody() {
 	if !x.grpc { // a gRPC call has its own deadline, and HTTP/2 pings detect a dead client
 		x.body.timeout = x.w.progress
 	}
-	// Otherwise the HTTP/1 server discards the remainder of the body when the response begins (RFC 9110 section 7.5).
+	// Without full duplex, the HTTP/1 server discards the remainder of the body when the response begins (RFC 9110
+	// section 7.5).
 	_ = x.w.control.EnableFullDuplex() // supported by both of net/http's servers
 	x.outbound = &outboundBody{source: x.body, body: x.body, trailer: http.Header{}}
 	for name := range r.Trailer {
@@ -230,8 +233,8 @@ func (x *exchange) finishBody(responded bool) {
 	}
 }
 
-// awaitRemainder reads the remainder of a body after an early response. Monitoring inspects it. On HTTP/1 it must be
-// consumed before the handler returns: in full-duplex mode, net/http cannot reuse the connection otherwise.
+// awaitRemainder reads the remainder of a body after an early response, so that monitoring can inspect it. On HTTP/1
+// the remainder must also be consumed before the handler returns, or net/http cannot reuse a full-duplex connection.
 func (x *exchange) awaitRemainder() {
 	b, header := x.body, x.w.Header()
 	discard := x.r.ProtoMajor == 1 && header.Get("Connection") != "close"

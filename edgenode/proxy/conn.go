@@ -125,12 +125,14 @@ func (w *recorder) recordStatus(status int) {
 func (w *recorder) setDeadline()   { _ = w.control.SetWriteDeadline(time.Now().Add(w.progress)) }
 func (w *recorder) clearDeadline() { _ = w.control.SetWriteDeadline(time.Time{}) }
 
-// tenantShare is how many requests a tenant may have in progress for each one that the node could still accept.
+// tenantShare is how many requests a tenant may have in progress per unit of the node's free capacity.
 const tenantShare = 9
 
-// inProgress divides Limits.Concurrent. A request may last indefinitely, so one client's slow requests or one tenant's
-// slow origin could otherwise take all of it. Each limit is relative to the remaining capacity: alone, a client gets
-// half of the node and a tenant nine tenths, and several of them still leave room for others.
+// inProgress shares Limits.Concurrent between clients and tenants. A request may last indefinitely, so one client's
+// slow requests or one tenant's slow origin could otherwise use the whole limit.
+//
+// Each share is relative to the free capacity. A single client can use half of the node and a single tenant nine
+// tenths. Several busy clients or tenants still leave room for others.
 type inProgress struct {
 	mu      sync.Mutex
 	tenants map[fleet.TenantID]int
@@ -140,7 +142,7 @@ type inProgress struct {
 // enter counts the request. It returns a *rejection instead if its client or tenant is over its share.
 func (x *exchange) enter() error {
 	p, client := x.proxy, rules.ClientNetwork(x.client.Addr())
-	free := p.limits.Concurrent - int(p.active.Load()) + 1 // before this request
+	free := p.limits.Concurrent - int(p.active.Load()) + 1 // not counting this request
 	c := &p.inProgress
 	c.mu.Lock()
 	defer c.mu.Unlock()

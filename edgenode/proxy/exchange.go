@@ -29,16 +29,17 @@ type exchange struct {
 	client   netip.AddrPort
 	w        *recorder
 	r        *http.Request
-	// scheme is the client's: https, or http on the plain listener.
+	// scheme is the scheme that the client used: https, or http on the plain listener.
 	scheme string
 	grpc   bool
 
-	// host is nil until the request is routed. name is the name that the client used, which differs for a wildcard.
+	// host is nil until the request is routed. name is the name that the client used, which differs from host.Name for
+	// a wildcard host.
 	host *state.Host
 	name fleet.HostName
 	// header is the request header as it was received. Forwarding edits r.Header.
 	header http.Header
-	// body, outbound and scanner are nil if the request has no body. scanner is also nil if it is not inspected.
+	// body, outbound and scanner are nil if the request has no body. scanner is also nil if the body is not inspected.
 	body     *body
 	outbound *outboundBody
 	scanner  *scanner
@@ -108,7 +109,7 @@ func newRequestID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// begin is called right before the final status is sent.
+// begin sets the final response headers and reports the status. It is called right before the final status is sent.
 func (x *exchange) begin(status int) {
 	if x.proxy.draining.Load() && status != http.StatusSwitchingProtocols {
 		// This closes an HTTP/1 connection after the response. On HTTP/2, net/http sends GOAWAY.

@@ -44,8 +44,8 @@ func (x *exchange) forward() {
 	reverse.ModifyResponse = func(res *http.Response) error {
 		dropNotModifiedBody(res)
 		if res.ContentLength == 0 {
-			// Flushing would send the headers without END_STREAM. A gRPC client accepts a status in the headers only
-			// with it ("Trailers-Only" in gRPC's PROTOCOL-HTTP2.md).
+			// Flushing would send the headers without END_STREAM. A gRPC client accepts a status in the headers only if
+			// they end the stream ("Trailers-Only" in gRPC's PROTOCOL-HTTP2.md).
 			reverse.FlushInterval = 0
 		}
 		return x.modifyResponse(res)
@@ -191,8 +191,8 @@ func (x *exchange) setPath(out *url.URL) {
 	}
 	l := request.LocateLiteral(path)
 	out.Path, out.RawPath = l.Readings[0], l.Forward
-	// Opaque is sent byte for byte, but net/url takes a leading // for an authority. An origin might cut the path at a #,
-	// which the rules did not do.
+	// Opaque is sent byte for byte, so two kinds of path cannot use it. net/url would read a leading // as an
+	// authority. An origin might cut the path at a # and so see a different path than the rules did.
 	if !strings.HasPrefix(path, "//") && !strings.Contains(path, "#") {
 		out.Opaque = path
 	}
@@ -218,7 +218,7 @@ func (w relayWriter) WriteHeader(status int) {
 		return
 	}
 	if h["Content-Type"] == nil {
-		h["Content-Type"] = nil // otherwise net/http guesses one, and may turn an upload into a page
+		h["Content-Type"] = nil // otherwise net/http sniffs the type, and may serve an uploaded file as HTML
 	}
 	trailers := listMembers(h, "Trailer")
 	if len(trailers) > 0 && w.request.Proto == "HTTP/1.1" && w.request.Method != http.MethodHead {

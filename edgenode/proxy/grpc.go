@@ -20,7 +20,7 @@ import (
 // messageHeaderSize is the size of the compressed flag and the big-endian length that precede each message.
 const messageHeaderSize = 5
 
-// isGRPC reports whether r is a gRPC call. gRPC-Web is not: its requests are ordinary bodies.
+// isGRPC reports whether r is a gRPC call. It returns false for gRPC-Web, whose requests have ordinary bodies.
 func isGRPC(r *http.Request) bool {
 	subtype, ok := strings.CutPrefix(r.Header.Get("Content-Type"), "application/grpc")
 	return ok && r.ProtoMajor == 2 && r.Method == http.MethodPost && (subtype == "" || subtype[0] == '+' || subtype[0] == ';')
@@ -29,7 +29,8 @@ func isGRPC(r *http.Request) bool {
 // scanMessages inspects the first Limits.InspectBytes of every message for as long as the call lasts.
 func (s *scanner) scanMessages(ctx context.Context) error {
 	limit := int64(s.inspection.x.proxy.limits.InspectBytes)
-	// The headers are inspected with the first message, or alone if that is late: the server may send first.
+	// The headers are inspected with the first message. If that message is late, they are inspected alone, because the
+	// client may be waiting for the server to send first.
 	timer := time.NewTimer(streamDelay)
 	defer timer.Stop()
 	for first := true; ; first = false {
@@ -46,7 +47,7 @@ func (s *scanner) scanMessages(ctx context.Context) error {
 		switch {
 		case err != nil && !first && len(s.buf) == 0 && len(s.trailer(err)) == 0: // between two messages
 			return ignoreEOF(err)
-		case errors.Is(err, io.EOF): // no message, an incomplete one or trailers
+		case errors.Is(err, io.EOF): // the body has no message, ends within a message, or ends with trailers
 			return s.submit(ctx, segment{body: s.buf[:min(int64(len(s.buf)), limit)], trailer: s.trailer(err)})
 		case err != nil:
 			return s.abort(ctx, err)

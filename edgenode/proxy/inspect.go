@@ -21,11 +21,12 @@ const (
 	// maxBacklogBytes limits the gRPC messages of one monitored call that wait for inspection. Further messages are
 	// forwarded uninspected until the backlog shrinks.
 	maxBacklogBytes = 1 << 20
-	// segmentBytes is added to the size of each segment in the backlog.
+	// segmentBytes is the overhead that each segment adds to the size of the backlog.
 	segmentBytes = 256
 )
 
-// errIncomplete is returned for an open segment that shows no attack but cannot be forwarded until more has arrived.
+// errIncomplete is returned for an open segment that shows no attack but cannot be forwarded until more of the body
+// arrives.
 var errIncomplete = errors.New("the body received so far does not pass as a complete body")
 
 // segment is the part of an exchange that is inspected together with the request line and headers: the prefix of the
@@ -35,7 +36,7 @@ type segment struct {
 	trailer http.Header
 	// open reports that the body has paused. A later segment starts with the same bytes.
 	open bool
-	// stalled reports that nothing was added to an open segment for uploadDelay after it failed to pass.
+	// stalled reports that an open segment failed to pass and that no further bytes arrived for uploadDelay.
 	stalled bool
 	// truncated reports that the body or message continues beyond the inspection limit.
 	truncated bool
@@ -52,7 +53,7 @@ type inspection struct {
 	ticket *admission.Ticket
 	// enforced reports that bytes are held until they have passed. Otherwise they are inspected in the background.
 	enforced bool
-	// refs counts the producer of segments and the goroutine that processes the backlog.
+	// refs counts the users of the inspection: the producer of segments, and the goroutine that processes the backlog.
 	refs atomic.Int32
 	done chan struct{}
 
@@ -157,7 +158,7 @@ func (n *inspection) enqueue(ctx context.Context, seg segment) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if last := len(n.backlog) - 1; last >= 0 && n.backlog[last].open {
-		n.backlog = n.backlog[:last] // seg contains it
+		n.backlog = n.backlog[:last] // seg starts with the same bytes and supersedes the open segment
 		n.backlogBytes -= segmentBytes
 	}
 	err := admission.ErrOverQuota
@@ -259,20 +260,20 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 	return delay, nil
 }
 
-// evaluateOpen inspects a body that has paused. Its bytes are forwarded only if they would pass as a complete body:
-// the rules cannot see into a document that does not parse. They are reported or blocked only if they are malicious
-// as a truncated body, which may be malformed.
+// evaluateOpen inspects a body that has paused. Its bytes are forwarded only if they would pass as a complete body,
+// because the rules cannot inspect a document that does not parse. They are reported or blocked only if they are also
+// malicious as a truncated body, for which parse errors are ignored.
 func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateDelay, err error) {
 	x := n.x
 	inspect := func() (waf.Input, waf.Decision) {
 		in := x.input(x.parse(seg))
-		in.Uncounted = true // the final segment is the one that counts
+		in.Uncounted = true // only the final segment counts in metrics
 		return in, x.proxy.options.Inspector.Inspect(ctx, in)
 	}
 	if n.enforced {
 		in, d := inspect()
 		switch {
-		case d.Block && !seg.stalled: // the rest may make it harmless
+		case d.Block && !seg.stalled: // the rest of the body may make it harmless
 			return delay, errIncomplete
 		case d.Block:
 			err = errIncomplete

@@ -194,7 +194,8 @@ const (
 	maxUninspectedHosts = 1 << 14
 )
 
-// uninspectedCounts counts, per host, the requests that got no inspection slot. The zero value is ready for use.
+// uninspectedCounts counts, per host, the requests that got no inspection slot or memory. The zero value is ready for
+// use.
 type uninspectedCounts struct {
 	mu      sync.Mutex
 	hosts   map[uninspectedKey]*uninspectedTotal
@@ -212,7 +213,8 @@ type uninspectedTotal struct {
 	lastReport uint64
 }
 
-// countUninspected records a request that got no inspection slot. It was either rejected with 429 or 503, or forwarded.
+// countUninspected records a request that got no inspection slot or memory. It was either rejected with 429 or 503, or
+// forwarded.
 func (p *Proxy) countUninspected(host *state.Host, rejected bool) {
 	c, key := &p.uninspected, uninspectedKey{host.Name, host.Tenant}
 	c.mu.Lock()

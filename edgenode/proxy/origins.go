@@ -302,7 +302,7 @@ func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, certRequested *atom
 	if e.CA != "" {
 		pool, err := fleet.ParseCAs("origin", e.CA)
 		if err != nil {
-			pool = x509.NewCertPool() // validated when the host was loaded; trust nothing
+			pool = x509.NewCertPool() // not expected, because the CA was validated when the host was loaded; trust nothing
 		}
 		c.RootCAs = pool
 	}

@@ -38,7 +38,7 @@ var errBusy = errors.New("all connections to the origin are in use")
 type pool struct {
 	host state.Host
 	log  *slog.Logger
-	// connectTimeout and response are the timeouts for getting a connection and for the response headers.
+	// connectTimeout limits the wait for a connection, and responseTimeout the wait for the response headers.
 	connectTimeout, responseTimeout time.Duration
 	members                         []*origin
 	next                            atomic.Uint64
@@ -47,7 +47,8 @@ type pool struct {
 // origin is one server of a pool.
 type origin struct {
 	endpoint fleet.Endpoint
-	// transport holds the connections that all clients share, and upgrades those for requests with an Upgrade header.
+	// transport holds the connections that all clients share. upgrades holds the HTTP/1.1 connections for requests with
+	// an Upgrade header.
 	transport, upgrades *http.Transport
 	// newTransport returns a transport for a privateRoute.
 	newTransport func() *http.Transport
@@ -133,8 +134,9 @@ func (p *pool) orderByClient(client netip.Addr) []*origin {
 }
 
 // roundTrip sends r to up to maxAttempts origins and returns the first response. It retries if the request cannot have
-// arrived. It also retries a request without a body and with a safe method (RFC 9110 section 9.2.1) if the connection
-// was lost. onFailure is called for each failed attempt. route is nil for shared connections.
+// reached the origin. It also retries a request without a body and with a safe method (RFC 9110 section 9.2.1) if the
+// connection was lost, no connection was free or the client certificate was rejected. onFailure is called for each
+// failed attempt. route is nil for shared connections.
 func (p *pool) roundTrip(
 	r *http.Request, client netip.Addr, route *privateRoute, onFailure func(reason string),
 ) (*http.Response, error) {
@@ -250,13 +252,14 @@ type responseTimeoutError struct{}
 func (responseTimeoutError) Error() string { return "timeout awaiting response headers" }
 func (responseTimeoutError) Timeout() bool { return true }
 
-// attempt sends r once. It limits the wait for a connection where the host limits connections, and the wait for the
-// response. Each informational response restarts that wait.
+// attempt sends r once. It limits the wait for the response, and each informational response restarts that timeout. If
+// the host has a connection limit, attempt also limits the wait for a connection.
 //
 // A gRPC server may send its headers with its first message, at any time. A gRPC call therefore has a response timeout
-// only if the host sets one.
+// only if the host sets ResponseSeconds.
 func (p *pool) attempt(t *http.Transport, r *http.Request) (*http.Response, error) {
-	ctx, cancel := context.WithCancelCause(r.Context()) // ends with the request, because the response body is read under it
+	// not canceled on return, because reading the response body still needs it
+	ctx, cancel := context.WithCancelCause(r.Context())
 	w := &watchdog{cancel: cancel}
 	if p.host.Forwarding.MaxConnections > 0 {
 		w.arm(p.connectTimeout, errBusy)
@@ -282,8 +285,8 @@ func (p *pool) attempt(t *http.Transport, r *http.Request) (*http.Response, erro
 	return res, err
 }
 
-// cancelOnClose ends the request when its response is closed. Otherwise the HTTP/2 transport waits in Close until the
-// request body ends, and the client of a stream that the origin has ended never receives the trailers.
+// cancelOnClose cancels the request when its response body is closed. Otherwise the HTTP/2 transport would wait in
+// Close until the request body ends. If the origin ended a stream first, the client would never receive the trailers.
 type cancelOnClose struct {
 	io.ReadCloser
 	cancel context.CancelCauseFunc

@@ -14,8 +14,8 @@ import (
 // request (RFC 4559 section 6, RFC 9110 section 3.3), in lower case. "nego" covers Negotiate and Nego2.
 var connectionSchemes = []string{"ntlm", "nego", "kerberos", "pku2u"}
 
-// authenticatesConnection reports whether h carries credentials of a connection scheme. It matches prefixes, because
-// some servers do.
+// authenticatesConnection reports whether h carries credentials of one of the connectionSchemes. It matches the scheme
+// by prefix, because some servers do too.
 func authenticatesConnection(h http.Header) bool {
 	for _, value := range h["Authorization"] {
 		for credentials := range strings.SplitSeq(value, ",") {
@@ -30,7 +30,8 @@ func authenticatesConnection(h http.Header) bool {
 	return false
 }
 
-// privateRoutes holds the origin connections that belong to one client connection, by host. They are closed with it.
+// privateRoutes holds the origin connections that belong to one client connection, by host. They are closed when the
+// client connection ends.
 type privateRoutes struct {
 	mu     sync.Mutex
 	byHost map[fleet.HostName]*privateRoute
@@ -142,7 +143,7 @@ func (r *privateRoute) pin(m *origin) {
 	}
 }
 
-// transport returns the route's own transport for sending req to m. If r is nil, it returns a shared one.
+// transport returns the route's own transport for sending req to m. If r is nil, it returns a shared transport.
 func (r *privateRoute) transport(m *origin, req *http.Request) *http.Transport {
 	if r == nil {
 		return m.transportFor(req)

@@ -60,7 +60,7 @@ func (x *exchange) reportDenied(in waf.Input, kind fleet.AttackType, rule fleet.
 	in.Mode = x.mode
 	ev := waf.DeniedEvent(in, kind, rule)
 	if x.r.ContentLength != 0 && len(in.Request.Input().Body) == 0 {
-		ev.Path = mask.Hidden // without the body, its secrets cannot be found in the path
+		ev.Path = mask.Hidden // the body was not read, so secrets from it cannot be masked in the path
 	}
 	x.record(ev)
 }
@@ -112,7 +112,7 @@ func (x *exchange) takeRate(r *request.Request) (rateDelay, error) {
 	return delay, nil
 }
 
-// waitForRate delays the request. It rejects it instead if too many requests are delayed already.
+// waitForRate delays the request, or rejects it if too many requests are already delayed.
 func (x *exchange) waitForRate(ctx context.Context, delay rateDelay) error {
 	if delay.wait == 0 {
 		return nil
@@ -137,7 +137,8 @@ func (x *exchange) rejectRateLimited(delay rateDelay) *rejection {
 	}
 }
 
-// withSmallBody returns r with its body if that is small and still unread, so that the event can show the path.
+// withSmallBody returns r with the request body added, if the body is small and still unread. The event can then show
+// the masked path; see reportDenied.
 func (x *exchange) withSmallBody(r *request.Request) *request.Request {
 	if x.body == nil || x.body.started.Load() || x.r.ContentLength < 0 || x.r.ContentLength > minBuffer ||
 		expectsContinue(x.r) {

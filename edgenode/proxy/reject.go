@@ -41,7 +41,7 @@ func (x *exchange) blockRejection(d waf.Decision, in waf.Input) *rejection {
 	case d.Reason != rules.BlockedFailure:
 	case d.Cause == fleet.FailOverLimit:
 		return x.newRejection("fail_policy", http.StatusRequestEntityTooLarge)
-	case d.OverQuota: // not a 5xx status, with which any client could fail the gate of a rollout
+	case d.OverQuota: // 429, because a 5xx status would let any client fail the gate of a rollout
 		return x.newRejection("fail_policy", http.StatusTooManyRequests)
 	default:
 		return x.newRejection("fail_policy", http.StatusServiceUnavailable)

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxEventDelay limits how long the event of a request that is still sending waits for the response status.
+	// maxEventDelay limits how long an event waits for the response status while the client is still sending the body.
 	maxEventDelay = 5 * time.Second
-	// maxSeen limits the findings that one stream remembers in order to report each once.
+	// maxSeen limits the findings and the rate limit keys that one exchange stores for deduplication.
 	maxSeen = 256
 )
 
@@ -31,13 +31,14 @@ type findings struct {
 	mu sync.Mutex
 	// status is 0 until the response begins.
 	status int
-	// events wait for the status.
+	// events are held until the status is known.
 	events []fleet.Event
 	timer  *time.Timer
 	seen   map[string]struct{}
 	// detected reports that the request was counted as malicious.
 	detected bool
-	// clean is the first inspected form of the request if nothing was found in it. It waits for the status.
+	// clean is the first complete segment of the request if it had no findings. It is counted for usage statistics once
+	// the status is known.
 	clean *waf.Input
 	// parsed is kept for the inspection of the response.
 	parsed *request.Request
@@ -73,8 +74,8 @@ func (x *exchange) noteFindings(d waf.Decision) {
 	x.queueEvents(events...)
 }
 
-// isNew reports whether no earlier segment produced the same finding. Each segment repeats the headers, and an open
-// one the body so far.
+// isNew reports whether no earlier segment produced the same finding. Duplicates are common, because every segment
+// includes the headers, and the bytes of an open segment are inspected again.
 func (x *exchange) isNew(ev fleet.Event) bool {
 	f := &x.findings
 	key := string(ev.Type) + " " + string(ev.Status) + " " + ev.Point
@@ -165,12 +166,13 @@ func (x *exchange) retainParsed(in waf.Input, clean bool) {
 	}
 }
 
-// takeParsed returns and clears the request stored by retainParsed. If there is none, it returns the head.
+// takeParsed returns and clears the request stored by retainParsed. If there is none, it returns the request without
+// its body.
 func (x *exchange) takeParsed() *request.Request {
 	f := &x.findings
 	f.mu.Lock()
 	parsed := f.parsed
-	f.parsed = nil // a response may stream for hours
+	f.parsed = nil // free the memory, because a response may stream for hours
 	f.mu.Unlock()
 	if parsed == nil {
 		return x.head()
@@ -188,7 +190,7 @@ func (x *exchange) isDetected() bool {
 // findings.mu.
 func (x *exchange) countUsage() {
 	in, status := x.findings.clean, x.findings.status
-	x.findings.clean = nil // a stream may last for hours
+	x.findings.clean = nil // free the memory, because a stream may last for hours
 	if in == nil || x.proxy.options.Usage == nil || status >= statusClientGone || status == http.StatusNotFound ||
 		status == http.StatusMethodNotAllowed {
 		return

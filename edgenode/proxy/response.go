@@ -19,7 +19,7 @@ func (x *exchange) screenResponse(ctx context.Context, res *http.Response) (*htt
 	if res.StatusCode == http.StatusSwitchingProtocols || !waf.IsText(res.Header) {
 		x.takeParsed() // release the parsed request
 		if t := x.snapshot.Canaries[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.isDetected() {
-			t.RecordPass() // a change that turns on response inspection is only tested by text responses
+			t.RecordPass() // a canary that already inspected responses counts a non-text response as a pass
 		}
 		return res, nil
 	}
@@ -83,7 +83,8 @@ func (m *monitoredResponse) submit() {
 
 // peeked is the body of a response whose prefix has been read.
 type peeked struct {
-	// response is the copy of origin that is forwarded. A pending read may still write trailers to origin.
+	// response is the copy of origin that is forwarded. It is a copy because a pending read may still write trailers to
+	// origin.
 	response http.Response
 	origin   *http.Response
 	// buffered holds the bytes not yet forwarded, err the error that ended the body, and pending the read in progress.

@@ -15,7 +15,8 @@ import (
 // A body that has not ended is inspected again whenever new bytes have waited for a delay. Each inspection covers all
 // bytes so far, so that a pause cannot split an attack.
 const (
-	// streamDelay applies where the request is held and its length is unknown: the client may be waiting for a reply.
+	// streamDelay applies if the request is held and its length is unknown. It is short, because the client may be
+	// waiting for a response.
 	streamDelay = 25 * time.Millisecond
 	// uploadDelay applies where the length is declared, or where the request is not held.
 	uploadDelay = time.Second
@@ -64,7 +65,8 @@ func (x *exchange) startScanner(ctx context.Context, n *inspection) *scanner {
 	s.release = sync.OnceFunc(func() { close(s.released) })
 	s.request = sync.OnceFunc(func() { close(s.requested) })
 	x.outbound.source, x.outbound.onFirstRead = io.MultiReader(s.reader, x.body), s.request
-	// The first read sends 100 Continue. Unless the request is held, that is the origin's decision.
+	// The first read sends 100 Continue. Unless the request is held, wait for the transport to read, so that the origin
+	// decides whether the client sends the body.
 	deferred := !n.enforced && expectsContinue(x.r)
 	go func() {
 		defer close(s.done)
@@ -130,7 +132,8 @@ func (s *scanner) needsRemainder() bool {
 func (s *scanner) scanPrefix(ctx context.Context) error {
 	n := s.inspection
 	limit, length := n.x.proxy.limits.InspectBytes, s.body.request.ContentLength
-	// One extra byte distinguishes a body of exactly the limit from a longer one, and finds the end of a shorter one.
+	// Read one extra byte to distinguish a body of exactly the limit from a longer body. It also lets the read of a
+	// shorter body reach EOF.
 	size := limit + 1
 	if length >= 0 {
 		size = int(min(length+1, int64(size)))
@@ -143,7 +146,8 @@ func (s *scanner) scanPrefix(ctx context.Context) error {
 		case errors.Is(err, errPaused):
 			armed = false
 			if err := s.submit(ctx, segment{body: s.buf, open: true, stalled: stalled}); errors.Is(err, errIncomplete) {
-				// If the length is declared, the rest will come. Otherwise the client may be waiting for a verdict.
+				// If the length is declared, the rest of the body will follow. Otherwise the client may be waiting for
+				// a response, so inspect the body once more if it stays paused.
 				if stalled = !stalled && length < 0; stalled {
 					timer.Reset(uploadDelay)
 				}
@@ -232,8 +236,8 @@ func (s *scanner) grow(size int) error {
 	return nil
 }
 
-// submit passes a segment to the inspection, and forwards the buffer if it is allowed. Unless the segment is open, the
-// buffer is handed over with it.
+// submit passes a segment to the inspection. If the inspection is enforced and the segment passes, submit forwards the
+// buffer. Unless the segment is open, the inspection takes ownership of the buffer.
 func (s *scanner) submit(ctx context.Context, seg segment) error {
 	n := s.inspection
 	if !seg.open {

@@ -74,7 +74,7 @@ func (p *Proxy) serveHTTP(x *exchange) {
 		return
 	}
 	token, challenge := challengeToken(x.r)
-	// A challenge may arrive before its host, because the certificate is issued first.
+	// A challenge may be published before its host, because the certificate is issued first.
 	if keyAuth, known := x.snapshot.Challenges[state.ChallengeKey{Host: name, Token: token}]; challenge && known {
 		x.writeChallengeResponse(keyAuth)
 		return
@@ -119,8 +119,8 @@ func (x *exchange) writeChallengeResponse(keyAuth string) {
 	_, _ = x.w.Write([]byte(keyAuth)) // fails only if the client is gone
 }
 
-// servePlain redirects to HTTPS. It forwards the request instead if the host allows plain HTTP, because a CDN
-// terminates its TLS, and has no client certificate policy.
+// servePlain redirects to HTTPS. It forwards the request instead if the host allows plain HTTP and has no client
+// certificate policy. Plain HTTP is for hosts whose TLS is terminated by a CDN.
 func (x *exchange) servePlain(name string) {
 	if !x.host.Plain || x.host.ClientPolicy != "" {
 		x.redirect(name)

@@ -36,7 +36,8 @@ func (p *Proxy) tlsConfig() *tls.Config {
 	return c
 }
 
-// timed records the duration of a handshake callback. Certificate renewals and configuration changes must not delay it.
+// timed wraps a handshake callback and records its duration. The metric shows whether certificate renewals or
+// configuration changes delay handshakes.
 func timed[T any](p *Proxy, choose func(*tls.ClientHelloInfo) (T, error)) func(*tls.ClientHelloInfo) (T, error) {
 	return func(h *tls.ClientHelloInfo) (T, error) {
 		start := time.Now()

@@ -57,7 +57,8 @@ func http1Only(t *http.Transport) *http.Transport {
 	return t
 }
 
-// transportFor returns the transport for r. HTTP/2 has no Upgrade, and net/http avoids it only for WebSocket.
+// transportFor returns the shared transport for r. Upgrades need HTTP/1.1, but net/http selects it automatically only
+// for WebSocket.
 func (o *origin) transportFor(r *http.Request) *http.Transport {
 	if r.Header.Get("Upgrade") != "" {
 		return o.upgrades

@@ -57,8 +57,8 @@ func (j Journal) IsPatching() bool {
 		j.State == fleet.SupervisorProbation)
 }
 
-// AfterRecovery returns j as of a supervisor start. A release that had not passed probation is rolled back, because it
-// may have caused the restart.
+// AfterRecovery returns j updated for any supervisor start, including a re-exec. A release that had not passed
+// probation is rolled back, because it may have caused the restart.
 func (j Journal) AfterRecovery(now time.Time) Journal {
 	if j.IsPatching() || j.State != fleet.SupervisorSwitching && j.State != fleet.SupervisorProbation {
 		return j
@@ -68,8 +68,8 @@ func (j Journal) AfterRecovery(now time.Time) Journal {
 			j.Assignment.Release, j.State), now)
 }
 
-// AfterRestart returns j as of the start of a new supervisor process. A release whose supervisor exited before it was
-// stable is rolled back, so it cannot take down one node after another.
+// AfterRestart returns j updated for the start of a new supervisor process, as opposed to a re-exec. A release whose
+// supervisor exited before it was stable is rolled back, so it cannot take down one node after another.
 func (j Journal) AfterRestart(now time.Time) Journal {
 	if j.FirstAttempt && j.Tried == j.Release && j.Release != "" {
 		j = j.RolledBack("its supervisor or the node stopped within a minute", now)

@@ -38,7 +38,7 @@ func newHTTPSClient(o Options) *httpsClient {
 			TLSClientConfig:       mtls.ClientTLS(o.Source, o.APIRoots, "", nil),
 			TLSHandshakeTimeout:   requestTimeout,
 			ResponseHeaderTimeout: httpsTimeout,
-			// A short timeout makes a renewed certificate take effect quickly.
+			// A short idle timeout makes a renewed node certificate take effect quickly.
 			IdleConnTimeout: 30 * time.Second,
 			MaxIdleConns:    8,
 		},

@@ -66,9 +66,9 @@ func (m *members) nats() []string {
 	return out
 }
 
-// stickiness is roughly how long a node prefers a responsive member, enough for a poll, its blobs and the
-// acknowledgment. The next heartbeat goes to another member, because a partitioned member also responds but cannot
-// forward reports to the leader.
+// stickiness is roughly how long a node prefers a responsive member. It is long enough for a poll, its blobs and the
+// acknowledgment. It is short so that the next heartbeat goes to another member: a partitioned member still responds,
+// but cannot forward reports to the leader.
 const stickiness = 3 * time.Second
 
 // tryEach calls try with each API address until a call succeeds.

@@ -89,7 +89,7 @@ func (s *Session) poll(ctx context.Context) bool {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		s.busTimeouts = 0
 	} else if s.busTimeouts++; s.busTimeouts == 1 {
-		return false // the members may be overloaded, and a TLS handshake from every node would make it worse
+		return false // skip HTTPS after the first timeout: the members may be overloaded, and handshakes would add load
 	}
 	if err != nil {
 		var httpsErr error
@@ -141,9 +141,10 @@ func (s *Session) apply(ctx context.Context, set fleet.ManifestSet) bool {
 	return len(results) >= len(set.Manifests)
 }
 
-// isUrgent reports whether r must be sent before the next heartbeat. A longer than default heartbeat interval indicates
-// a fleet too large for every node to acknowledge each rule or list change immediately. Only receipts are delayed by
-// this, because canaries are queried directly.
+// isUrgent reports whether r must be sent before the next heartbeat. All reports are urgent, except for rules and IP
+// list ACKs if the heartbeat interval is longer than the default. Such an interval indicates a fleet that is too large
+// for every node to acknowledge each change immediately. The delay does not slow down canaries, because they are
+// queried directly.
 func (s *Session) isUrgent(r fleet.ManifestReport) bool {
 	return s.options.HeartbeatInterval <= defaultHeartbeatInterval || r.Reason != "" ||
 		r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists

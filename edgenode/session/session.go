@@ -39,7 +39,7 @@ type Options struct {
 	Node    fleet.NodeID
 	Group   fleet.GroupName
 	Cluster fleet.ClusterID
-	// Boot identifies this run of the worker. Instance identifies this run of the supervisor and is optional.
+	// Boot identifies this run of the worker. Instance is the instance ID from the supervisor and is optional.
 	Boot, Instance string
 	// Dir is where learned member addresses are stored.
 	Dir string
@@ -70,7 +70,8 @@ type Options struct {
 	// them. Both are optional.
 	Busiest func() []fleet.RateCount
 	Weigh   func(own, others []fleet.RateCount)
-	// SupervisorReport returns the supervisor's status, and HealthMetrics returns the worker's. Both are optional.
+	// SupervisorReport returns the supervisor's status, and HealthMetrics the worker's health metrics. Both are
+	// optional.
 	SupervisorReport func() *fleet.SupervisorReport
 	HealthMetrics    func() *fleet.HealthMetrics
 	// OnMemberMessage is called with every poll response and pushed assignment. It is optional and must not block.
@@ -153,7 +154,7 @@ type Session struct {
 	https   *httpsClient
 	members *members
 
-	// mail receives pushed manifests. pollNow, beatNow and ackNow trigger an immediate poll, full report and report of
+	// mail receives pushed manifests. pollNow triggers a poll, beatNow a full report, and ackNow a report of only the
 	// changed manifests.
 	mail                     *mailbox
 	pollNow, beatNow, ackNow chan struct{}

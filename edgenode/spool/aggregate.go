@@ -23,7 +23,8 @@ type aggregate struct {
 	sampled uint64
 	dropped map[Reason]uint64
 	reason  Reason
-	// inSegment reports that the current segment contains the event. dirty reports that it lacks the latest counts.
+	// inSegment reports that the current segment contains the event. dirty reports that the segment lacks the latest
+	// counts.
 	inSegment, dirty bool
 }
 
@@ -89,7 +90,8 @@ func (s *Spool) addToAggregate(ctx context.Context, ev fleet.Event, r Reason) {
 	}
 }
 
-// restoreAggregate puts back an aggregate that could not be written and merges any aggregate created for its key since.
+// restoreAggregate puts back an aggregate that could not be written. If another aggregate was created for the same key
+// in the meantime, the two are merged.
 func (s *Spool) restoreAggregate(ctx context.Context, k aggregateKey, h *aggregate) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

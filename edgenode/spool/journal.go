@@ -104,7 +104,8 @@ func (j *journal) acknowledge(a fleet.EventAck) uint64 {
 }
 
 // release advances the watermark to seq and past any lost records, and updates the ledger. It returns the segments that
-// can be deleted and the number of events released.
+// can be deleted and the number of events released. The latest segment is never deleted, because it has the
+// checkpoints.
 func (j *journal) release(seq uint64) (done []*segment, released uint64) {
 	for j.released < j.last {
 		_, e := j.find(j.released + 1)

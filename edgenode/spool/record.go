@@ -88,7 +88,7 @@ type recordBatch struct {
 	used  int64
 	// newSegment reports that the batch starts a new segment.
 	newSegment bool
-	// before contains the journal's running totals, and totals those that this batch changes.
+	// before contains the journal's running totals. totals contains the new values of those that this batch changes.
 	before, totals map[totalKey]uint64
 }
 

@@ -275,7 +275,8 @@ func (s *Spool) accountOf(j *journal, seq uint64, payload []byte, left leftover)
 	return s.ledger.of(ev.Tenant)
 }
 
-// isCompleteRecord distinguishes a corrupt record from a write torn by a crash. A torn record was never spooled.
+// isCompleteRecord reports whether b starts with a record of full length. This distinguishes a corrupt record, which
+// counts as lost, from a write torn by a crash, which was never spooled.
 func isCompleteRecord(b []byte) bool {
 	return len(b) >= headerBytes && string(b[:4]) == string(magic) &&
 		uint64(binary.LittleEndian.Uint32(b[4:])) <= uint64(len(b)-headerBytes)

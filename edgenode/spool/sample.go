@@ -32,7 +32,8 @@ func hitOf(ev fleet.Event) hit {
 	return hit{ev.Tenant, ev.Host, ev.Type, ev.Status, ev.ResponseStatus, ev.Point, ev.Parameter, ev.Method, ev.ClientIP}
 }
 
-// period counts the identical hits written in full since the first. payloads contains the hashes of their payloads.
+// period counts the identical hits that were written in full during one sampleWindow. payloads contains the hashes of
+// their payloads.
 type period struct {
 	since    time.Time
 	written  int

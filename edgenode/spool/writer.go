@@ -138,8 +138,8 @@ func (s *Spool) encode(ctx context.Context, batch *[]fleet.Event) *recordBatch {
 // spool.
 func (s *Spool) eventCapacity() int64 { return s.opts.MaxBytes / 16 * 15 }
 
-// segmentBytes returns the size at which a segment is closed. It is a fraction of the spool, because the last segment
-// is retained after its events are released.
+// segmentBytes returns the size at which a segment is closed. It is at most an eighth of the spool, because the last
+// segment is retained after its events are released.
 func (s *Spool) segmentBytes() int { return int(min(segmentBytes, s.opts.MaxBytes/8)) }
 
 // normalize truncates ev and stamps it with this node and boot. It returns false if the event is still invalid.

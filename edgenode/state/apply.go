@@ -72,8 +72,8 @@ func (s *Store) Apply(ctx context.Context, set fleet.ManifestSet, fetch Fetch) [
 	return reports
 }
 
-// envelopeIfNeeded returns e, or nil if its costly key exchange would change nothing. Only new certificates can replace
-// a key that the node already has.
+// envelopeIfNeeded returns e, or nil if decrypting it would change nothing. This avoids a costly key exchange on most
+// polls. A key that the node already has can be replaced only together with new certificates.
 func (s *Store) envelopeIfNeeded(e *fleet.KeyEnvelope, manifests []verifiedManifest) *fleet.KeyEnvelope {
 	if e == nil || slices.ContainsFunc(manifests, func(v verifiedManifest) bool {
 		return v.manifest.Kind == fleet.ManifestCerts && !s.isServed(v.manifest)
@@ -148,8 +148,9 @@ func (s *Store) isServed(h manifest.Manifest) bool {
 	return t != nil && !t.partial && t.manifest.Version == h.Version && t.manifest.Root == h.Root
 }
 
-// checkOrder enforces monotonic versions. A manifest must be newer than the served manifest, and no older than any
-// accepted before disk corruption. A partially loaded manifest may be applied again.
+// checkOrder enforces monotonic versions. A manifest must be newer than the served manifest. It must also be no older
+// than the floor, which is ahead of the served manifest after disk corruption. A partially loaded manifest may be
+// applied again.
 func (s *Store) checkOrder(h manifest.Manifest) error {
 	if t := s.current[h.Kind]; t != nil && (!t.partial || t.manifest != h) {
 		if err := manifest.Accept(t.manifest.Version, t.manifest.Root, h); err != nil {

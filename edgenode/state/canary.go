@@ -70,8 +70,9 @@ func (t *Canary) LockedOut() int {
 	return int(t.lockedOut.Load())
 }
 
-// next returns the canary for a further change to old. The baseline stays unchanged if the previous change came in the
-// same manifest set, or if it locked out clients and is replaced before promotion.
+// next returns the canary for a further change to the host old. t may be nil. The baseline of t is retained in two
+// cases: its change came in the same manifest set, or its change locked out clients and ran for less than
+// baselineAfter.
 func (t *Canary) next(old *Host, applyCount uint64) *Canary {
 	if t != nil && (t.applyCount == applyCount || t.LockedOut() > 0 && time.Since(t.start) < baselineAfter) {
 		old = t.Before

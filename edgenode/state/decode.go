@@ -179,7 +179,7 @@ func decodeCerts(
 		epochs: map[uint64]bool{}, decrypted: make(map[fleet.Digest]decryptedCert, len(c.Certificates)),
 		validations: map[fleet.HostName]*tls.Certificate{},
 	}
-	// A host has two certificates during a replacement. The table serves the last in this order.
+	// A host has two certificates during a replacement. Sort by generation, because the table serves the last entry.
 	slices.SortStableFunc(c.Certificates, func(a, b fleet.BundleCert) int { return cmp.Compare(a.Generation, b.Generation) })
 	for _, bc := range c.Certificates {
 		encoded, err := json.Marshal(bc)

@@ -61,8 +61,8 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 	return a, nil
 }
 
-// verifyCurrent verifies a received manifest, which must be signed by and belong to the current incarnation. A stolen
-// key therefore cannot sign for an earlier incarnation or start a new incarnation.
+// verifyCurrent verifies a received manifest. The manifest must belong to the current incarnation and be signed with
+// its keys. A stolen key therefore cannot sign for an earlier incarnation or start a new incarnation.
 func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Manifest, error) {
 	a := s.incarnation()
 	for _, t := range s.current { // a set repeats unchanged manifests, which were verified on arrival

@@ -225,7 +225,8 @@ func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Man
 	return t, err
 }
 
-// index reads the tree's index. If before is set, it must be the index of a complete tree.
+// index reads the tree's index, reusing unchanged parts of before. If before is set, it must be the index of a complete
+// tree.
 func (l loader) index(ctx context.Context, root fleet.Digest, before *bundle.Index) (*bundle.Index, error) {
 	return bundle.Read(root, before, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
 }
@@ -302,8 +303,9 @@ func (l loader) loadBundle(
 	return p, err
 }
 
-// checkOwners verifies that each hostname belongs to a single tenant. Bundles unchanged since served were already
-// checked. If a substitute bundle conflicts with another tenant, the substitute is dropped.
+// checkOwners verifies that each hostname belongs to a single tenant. It checks only the changed tenants, because the
+// other bundles were checked when served was loaded. If a substitute bundle conflicts with another tenant, the
+// substitute is dropped.
 func (t *tree) checkOwners(served *tree, changed []fleet.TenantID) error {
 	fresh := map[fleet.HostName]fleet.TenantID{}
 	for _, tenant := range changed {
@@ -311,7 +313,7 @@ func (t *tree) checkOwners(served *tree, changed []fleet.TenantID) error {
 			other, taken := fresh[name]
 			if !taken {
 				other, taken = served.owners[name]
-				// otherwise the name is in fresh or was removed
+				// if the other tenant's bundle changed, its current names are checked through fresh
 				taken = taken && t.tenants[other].digest == served.tenants[other].digest
 			}
 			if !taken || other == tenant {

@@ -114,8 +114,9 @@ func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manif
 	return t, err
 }
 
-// storeTrust stores the trusted TUF metadata if it has changed. It is normally committed together with the manifest
-// that delivered it. If that manifest was rejected, storeTrust commits it, so that withdrawals survive a restart.
+// storeTrust stores the trusted TUF metadata if it has changed. The metadata is normally persisted together with the
+// manifest that delivered it. If that manifest was rejected, storeTrust persists the metadata itself, so that
+// withdrawals survive a restart.
 func (s *Store) storeTrust(rejected bool) error {
 	b, err := json.Marshal(s.trust)
 	if err != nil {

@@ -17,8 +17,8 @@ type rejection struct {
 	requiredFormat int
 }
 
-// panicRollbackWindow is how long after loading a rules bundle is rolled back if it panics. Older bundles stay, so an
-// attacker who finds a request that causes a panic cannot use it to downgrade the rules.
+// panicRollbackWindow is the period after a rules bundle is loaded in which a panic rolls it back. Older bundles stay,
+// so an attacker who finds a request that causes a panic cannot use it to downgrade the rules.
 const panicRollbackWindow = 10 * time.Minute
 
 // servedBundle returns the served bundle of a tenant.
@@ -30,8 +30,8 @@ func (l loader) servedBundle(tenant fleet.TenantID) (tenantBundle, bool) {
 	return p, ok
 }
 
-// withRollback returns p with a link to the bundle that it replaces, in case p panics. After a restart, that is the
-// substitute that ran while p was rejected.
+// withRollback returns p with a link to the bundle that it replaces, so that p can be rolled back if it panics. After a
+// restart, the replaced bundle is the substitute that ran while p was rejected.
 func (l loader) withRollback(tenant fleet.TenantID, p tenantBundle, replaced *tenantBundle) tenantBundle {
 	if replaced != nil && p.rules != nil {
 		old := *replaced
@@ -59,7 +59,8 @@ func (l loader) substitute(ctx context.Context, kind fleet.ManifestKind, tenant 
 	return &p
 }
 
-// findSubstitutes returns, by tenant, the bundles that run in place of rejected bundles or would do so again.
+// findSubstitutes returns, by tenant, the bundles that run in place of rejected bundles. If a rejected bundle was
+// retried after a restart, its substitute is included for panicRollbackWindow.
 func (t *tree) findSubstitutes() map[fleet.TenantID]fleet.Digest {
 	substitutes := map[fleet.TenantID]fleet.Digest{}
 	for tenant, p := range t.tenants {

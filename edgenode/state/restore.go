@@ -132,8 +132,8 @@ func (s *Store) restorePartial(ctx context.Context, l loader, kind fleet.Manifes
 	}
 }
 
-// restorePrevious retains the blobs of h as the fallback if its index is intact. It usually does not decode the
-// bundles, so it assumes that they need every stored group key.
+// restorePrevious retains the blobs of h as the fallback and reports whether its index is intact. Except for IP lists
+// and kill switches, it does not decode the bundles, and so assumes that they need every stored group key.
 func (s *Store) restorePrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Manifest) bool {
 	if h.Kind == fleet.ManifestLists || h.Kind == fleet.ManifestKillSwitch { // these kinds have blobs that are not in an index
 		l.served = s.current[h.Kind]

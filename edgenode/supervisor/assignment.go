@@ -104,13 +104,13 @@ func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 	}
 	refreshErr, j := u.refresh(ctx), u.disk.Journal()
 	if refreshErr != nil && a.Release != j.Release && a.Release != j.Previous && u.client.CheckFresh() != nil {
-		return refreshErr // an attacker who blocks fresh metadata could offer a withdrawn release, so allow only rollback
+		return refreshErr // stale metadata could hide a withdrawal, so allow only the current and the previous release
 	}
 	descriptor, digest, err := u.client.Release(ctx, a.Release)
 	if err != nil && refreshErr != nil {
 		return refreshErr
 	}
-	if err != nil { // a previous release may be verified against cached metadata
+	if err != nil { // cached metadata is enough to verify a rollback, so refreshErr alone is not fatal
 		return err
 	}
 	if digest != a.Digest {
@@ -144,9 +144,11 @@ func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 }
 
 // isAllowedRollback reports whether release is a valid rollback target. An older descriptor cannot list the running
-// release, so the signed upgrade edge is checked in reverse. The target must be the previous release, or a release
-// between the previous and the running release that the latter may follow. A second rollback to a still older release
-// is impossible, because Previous is then no longer older.
+// release in UpgradesFrom, so the running release's descriptor is checked instead.
+//
+// The target must be the previous release, or lie between the previous and the running release and be listed in the
+// running release's UpgradesFrom. A rollback leaves no older Previous, so rollbacks cannot be chained to reach a still
+// older release.
 func (u *updater) isAllowedRollback(ctx context.Context, j releases.Journal, release string) bool {
 	switch j.Previous {
 	case "":
@@ -204,7 +206,8 @@ func (u *updater) checkLoadsState(ctx context.Context, release string) error {
 			release, "err", err, "runs", runningErr)
 		return nil
 	}
-	if err = u.runCheck(ctx, release); err == nil { // the running worker changed the state in the meantime
+	// the first failure was transient, for example because the running worker was changing the state
+	if err = u.runCheck(ctx, release); err == nil {
 		return nil
 	}
 	return fleet.NewError(fleet.ErrDenied, "check", "release %s failed to load this node's state: %v", release, err)
@@ -227,8 +230,8 @@ func (u *updater) runCheck(ctx context.Context, release string) error {
 }
 
 const (
-	// probeInterval is how often a worker on probation is probed. maxProbeFailures consecutive failures end the
-	// probation.
+	// probeInterval is how often a worker on probation is probed. After maxProbeFailures consecutive failures, the
+	// probation fails.
 	probeInterval    = time.Second
 	maxProbeFailures = 3
 	// contactTimeout is how long a worker may take to reach a member. It allows for trying unresponsive members first.

@@ -50,7 +50,7 @@ func (r permanentError) Error() string { return r.err.Error() }
 func (r permanentError) Unwrap() error { return r.err }
 
 // postAny tries each member until a request succeeds or fails permanently. A server that fails the CA pin causes a
-// permanent error only if no other member responds.
+// permanent error only if the request succeeds on no other member.
 func (a apiClient) postAny(ctx context.Context, addresses []string, path string, in, out any) error {
 	var errs error
 	denied := false

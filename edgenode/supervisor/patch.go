@@ -152,8 +152,8 @@ func (u *updater) requestPatch(ctx context.Context, a fleet.Assignment) {
 	u.awaitPatch(ctx, a)
 }
 
-// awaitPatch waits until the plan of a is applied or has failed. The plan stops the supervisor, so the next supervisor
-// resumes here.
+// awaitPatch waits until the plan of a is applied or has failed. Applying the plan stops this supervisor, so the next
+// supervisor calls awaitPatch again.
 func (u *updater) awaitPatch(ctx context.Context, a fleet.Assignment) {
 	for {
 		u.workers.refreshSystem(u.system)

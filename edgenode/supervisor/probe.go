@@ -111,15 +111,18 @@ func addressOf(s handoff.Socket) (a netip.AddrPort, err error) {
 }
 
 const (
-	// A worker is hung if it misses maxMissedProbes consecutive probes, which share defaultHangTimeout. That allows 30
-	// seconds for a few milliseconds of work, so even a worker with a thousandth of a CPU responds in time.
+	// A worker is hung if it misses maxMissedProbes consecutive probes. Each probe gets an equal part of the hang
+	// timeout. The default allows 30 seconds for a few milliseconds of work, so even a worker with a thousandth of a
+	// CPU responds in time.
 	defaultHangTimeout = 2 * time.Minute
 	maxMissedProbes    = 4
 )
 
 // runWatchdog kills a hung worker. This counts as a crash, so the worker is restarted and repeated hangs roll back the
-// release. Any response counts as alive, and probes bypass the client accept queue, so a busy or flooded worker is not
-// killed. Neither is a worker whose release has never responded, because it may not support probes.
+// release.
+//
+// A busy or flooded worker is not killed, because any response counts as alive and probes bypass the client accept
+// queue. A worker is also not killed if its release has never responded, because that release may not support probes.
 func (w *workerManager) runWatchdog(ctx context.Context) {
 	timeout, responded := w.hangTimeout/maxMissedProbes, map[string]bool{}
 	var last *process

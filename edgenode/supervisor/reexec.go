@@ -120,7 +120,7 @@ func (s reexecState) reexec(d *releases.Disk, args []string) error {
 	for _, fd := range fds {
 		err = errors.Join(err, setInheritable(fd, false))
 	}
-	// the new binary never ran
+	// exec failed, so the new supervisor never ran and must not cause a rollback at the next start.
 	err = errors.Join(err, d.Update(func(j releases.Journal) releases.Journal { j.FirstAttempt = false; return j }))
 	return fmt.Errorf("start supervisor %s: %w", binary, err)
 }

@@ -67,9 +67,9 @@ type workerManager struct {
 	system atomic.Pointer[fleet.NodeSystem]
 }
 
-// swapRequest is a request to replace the serving worker with a worker of release, or of the same release if that is
-// nil. If probed is set, the new worker must pass a probe first. If reexec is set, the supervisor is replaced and the
-// worker stays.
+// swapRequest is a request to replace the serving worker. release is the new worker's release, or nil to keep the
+// current release. If probed is set, the new worker must pass a probe first. If reexec is set, the supervisor is
+// replaced and the worker stays.
 type swapRequest struct {
 	release *string
 	probed  bool
@@ -164,7 +164,7 @@ func (w *workerManager) workerBinary(release string) (string, error) {
 func (w *workerManager) recordCrash(release string) {
 	w.updateJournal(func(j releases.Journal) releases.Journal {
 		if release != j.Release {
-			return j // the release was on probation, which handles the failure
+			return j // the release is on probation, and runProbation handles the failure
 		}
 		return j.AfterCrash(time.Now())
 	})
@@ -299,7 +299,7 @@ func (w *workerManager) replace(ctx context.Context, old *process, release strin
 	old.pauseWrites(ctx)
 	w.replacements++ // lets the control plane distinguish a replacement from a crash
 	timeout := readyTimeout
-	if probed && old.loadTime > 0 { // unknown for an adopted worker
+	if probed && old.loadTime > 0 { // loadTime is 0 for an adopted worker
 		timeout = min(timeout, readySlack+readyFactor*old.loadTime)
 	}
 	next, err := w.load(ctx, release, timeout)
@@ -326,8 +326,8 @@ func (w *workerManager) replace(ctx context.Context, old *process, release strin
 // errDraining prevents a re-exec while a worker is draining, because the new supervisor would not reap that worker.
 var errDraining = errors.New("a worker is still draining")
 
-// reexec hands p over to the supervisor of the node's release. It returns only if there is no other supervisor or exec
-// fails.
+// reexec hands p over to the supervisor of the node's release. It returns errDraining while a replaced worker is
+// draining. Otherwise it returns only if there is no other supervisor or the handover fails.
 func (w *workerManager) reexec(p *process) error {
 	if w.draining.Load() > 0 {
 		return errDraining
@@ -344,6 +344,6 @@ func (w *workerManager) reexec(p *process) error {
 			return err
 		}
 	}
-	defer signal.Notify(w.sighup, syscall.SIGHUP) // this supervisor continues
+	defer signal.Notify(w.sighup, syscall.SIGHUP) // reached only if this supervisor continues to run
 	return s.reexec(w.disk, os.Args[1:])
 }

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxDepth limits the path segments that are tracked. maxChildren limits the names under one segment. Beyond that,
-	// segments are treated as values, such as article titles.
+	// maxDepth limits the path segments that are tracked. maxChildren limits the names under one segment. Further names
+	// are treated as values, such as article titles, and are counted under the wildcard.
 	maxDepth, maxChildren = 8, 30
 	// maxCandidates limits an endpoint's parameters, including those that too few clients have sent so far.
 	maxCandidates = 2 * fleet.MaxEndpointParameters
@@ -81,8 +81,8 @@ func (p *pathNode) child(component string, masked func() bool) *pathNode {
 	return p.children[component]
 }
 
-// fold merges p's read-only leaf children, which are probably pages, into the wildcard. If that is not enough, it
-// merges all children.
+// fold makes room in p by merging children into the wildcard. It starts with the leaves that received only GET and HEAD
+// requests, which are probably pages. If that is not enough, it merges all children.
 func (p *pathNode) fold() {
 	p.overflowed = true
 	for _, all := range []bool{false, true} {

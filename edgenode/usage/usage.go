@@ -168,8 +168,8 @@ func (p *rateTracker) exceeds(v visit, now time.Time) bool {
 // maxReportParameters limits the parameters in a report, which must fit in one message.
 const maxReportParameters = 2_000
 
-// minClients is the number of clients that must send a name before it leaves the node. A name from one user, even on
-// two devices, may be a secret.
+// minClients is the number of clients that must send a name before it leaves the node. A name that only one user sends
+// may be a secret, and that user may have two devices.
 const minClients = 3
 
 // clientSet stores the first minClients distinct clients.

@@ -190,7 +190,8 @@ func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.R
 	if _, _, err := tx.WriteRequestBody(body); err != nil {
 		return fmt.Errorf("write body: %w", err)
 	}
-	// Coraza discards all of an XML document that is cut in a CDATA section or a character. Our parser keeps the prefix.
+	// Coraza discards a whole XML document that is truncated within a CDATA section or a character. Package request
+	// parses the prefix, so its values are used instead.
 	if kind := mediaType(req.Header); parsedByCoraza(kind) && (!truncated || !strings.HasSuffix(kind, "xml")) {
 		if truncated && strings.HasSuffix(kind, "json") {
 			addTruncatedString(tx, r)
@@ -223,8 +224,8 @@ func addTruncatedString(tx types.Transaction, r *request.Request) {
 	}
 }
 
-// isMalformedPrefix reports whether a truncated JSON or XML body has an error before its end. Padding must not hide the
-// error.
+// isMalformedPrefix reports whether a truncated JSON or XML body has a syntax error before the point of truncation.
+// Otherwise an attacker could hide a parse error by padding the body beyond the limit.
 func isMalformedPrefix(kind string, body []byte) bool {
 	switch {
 	case strings.HasSuffix(kind, "json"):

@@ -129,7 +129,8 @@ func isDecoded(v request.Value) bool {
 				return true
 			}
 		case "hash":
-			if e[1] == "#doctype" || i > 1 && v.Point[1][0] == "xml" && strings.HasPrefix(e[1], "@") { // CRS 4.25.0 skips attributes
+			// CRS 4.25.0 does not inspect XML attributes
+			if e[1] == "#doctype" || i > 1 && v.Point[1][0] == "xml" && strings.HasPrefix(e[1], "@") {
 				return true
 			}
 		}

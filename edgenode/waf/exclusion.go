@@ -170,8 +170,9 @@ var (
 	sentence  = regexp.MustCompile(`(?i)(?:[a-z]{2,}[ ,.:\n]+){3}`)
 )
 
-// withoutCode removes closed Markdown code blocks from value. Backticks also mean command substitution, so it removes code
-// spans only from prose: three words in a row, and no character that separates commands.
+// withoutCode removes closed Markdown code blocks from value. Backticks also mean command substitution, so inline code
+// spans are removed only from prose. Text is prose if it has three words in a row and no character that separates
+// commands.
 func withoutCode(value string) string {
 	value = codeBlock.ReplaceAllLiteralString(value, "")
 	prose := codeSpan.ReplaceAllLiteralString(value, "")

@@ -42,8 +42,8 @@ type Input struct {
 	Now time.Time
 	// Uncounted excludes the verdict from metrics. It is set when a request is inspected more than once.
 	Uncounted bool
-	// Overload, if set, is the error of package admission for which the request is not inspected. Only the fail policy
-	// is applied.
+	// Overload is the error from package admission if the request got no slot or memory. If it is set, the request is
+	// not inspected and only the fail policy is applied.
 	Overload error
 }
 
@@ -78,7 +78,7 @@ func (e *Engine) Inspect(ctx context.Context, in Input) Decision {
 		in.Now = time.Now()
 	}
 	d := Decision{Mode: rules.Setting{Mode: in.Mode, Layer: rules.LayerHost}}
-	// If this fails, the host's mode applies.
+	// If this stage fails, the host's mode applies.
 	d.EngineError = e.runStage(ctx, in, "mode", func() error {
 		d.Mode = in.Rules.Mode(in.Mode, "", in.Request, in.Now)
 		return nil
@@ -104,7 +104,7 @@ func (e *Engine) Inspect(ctx context.Context, in Input) Decision {
 func (e *Engine) decideOverloaded(ctx context.Context, in Input, d Decision) Decision {
 	reason := "overloaded"
 	if d.OverQuota = errors.Is(in.Overload, admission.ErrOverQuota); d.OverQuota {
-		// Otherwise a client could turn off inspection for itself on a host that fails open.
+		// Fail closed, or a client could bypass inspection by overloading a host that fails open.
 		reason, in.FailPolicy.Timeout = "over_quota", fleet.FailClose
 	}
 	d.EngineError = errors.Join(d.EngineError, e.countError(ctx, in, reason, in.Overload))

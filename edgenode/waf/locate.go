@@ -14,12 +14,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// maxLookups limits the matches that are looked up per rule. A request may have a thousand that package request cannot
-// locate.
+// maxLookups limits the matches that are looked up per rule. A request may have a thousand matches that package request
+// cannot locate.
 const maxLookups = 16
 
 // locate maps a match of the core rule set to the parsed request. Coraza's copy of a value is transformed, so masks
-// would not recognize a secret in it. It serves only to find the match, and never leaves the node.
+// would not recognize a secret in it. That copy is used only to find the match, and never leaves the node.
 func locate(r *request.Request, m types.MatchedRule) mask.Match {
 	matched := m.MatchedDatas()
 	for _, d := range matched[:min(len(matched), maxLookups)] {
@@ -150,7 +150,7 @@ func namesAsValues(values []request.Value) []request.Value {
 	return out
 }
 
-// tagTypes maps CRS tags to attack types. The first entry that a rule has wins.
+// tagTypes maps CRS tags to attack types. If a rule has several of these tags, the first in this list is used.
 var tagTypes = []struct {
 	tag  string
 	kind fleet.AttackType

@@ -109,8 +109,9 @@ var registerSeparateValues = sync.OnceFunc(func() {
 	plugins.RegisterAction("separateValues", func() plugintypes.Action { return separateValues{} })
 })
 
-// separateValues is the first action of each request phase. It ensures that the rules see every value of a repeated name.
-// It is an action because Coraza parses the body and runs the rules in one call.
+// separateValues is the first action of each request phase. It works around Coraza bugs that hide some values of a
+// repeated name from the rules; see reloadForm and cloneNames. It must be an action, because Coraza parses the body and
+// runs the rules in one call.
 type separateValues struct{}
 
 // Init implements plugintypes.Action.
@@ -143,7 +144,8 @@ func reloadForm(args collection.Map, body string) {
 	}
 }
 
-// cloneNames gives each value of c its own copy of its name. Coraza 3.8.1 caches transformed values by the name's address.
+// cloneNames gives each value of c its own copy of its name. Coraza 3.8.1 caches transformed values by the name's
+// address, so values that share a name could otherwise be confused in the cache.
 func cloneNames(c collection.Map) {
 	all := c.FindAll()
 	for _, d := range all {

@@ -48,11 +48,12 @@ func unwrapGRPCWeb(kind string, body []byte, limit int) string {
 }
 
 // protobufTexts returns the texts in a protobuf message (https://protobuf.dev/programming-guides/encoding/), without
-// their tags and lengths. Those are often printable, and would add quotes or operators to a text.
+// their tags and lengths. Tag and length bytes are often printable, and would add quotes or operators to a text.
 //
 // Without a schema, a string is indistinguishable from a nested message. A field that can be either is read as both.
 func protobufTexts(body string) []string {
-	if len(body) >= grpcHeaderSize && body[0] == 0 { // no message starts with field number 0
+	// a gRPC frame header, because no protobuf message starts with field number 0
+	if len(body) >= grpcHeaderSize && body[0] == 0 {
 		return appendRuns(appendMessage(nil, body[grpcHeaderSize:], 0), body[:grpcHeaderSize], minText)
 	}
 	return appendMessage(nil, body, 0)

@@ -5,11 +5,12 @@
 // detection mode, so this package applies the mode, the threshold and experimental flags. Inspection does not modify
 // the request. It does no I/O, except that Coraza buffers uploaded files in a memory file system.
 //
-// The host's fail policy decides about a request that is not inspected in full: after a panic, without an inspection
-// slot (Input.Overload), beyond the body limit, or without the tenant's rules. Such requests are counted by cause and
-// outcome. A query or form with more than 1,000 arguments is malicious. JSON with more fields is not, and is over the
-// limit if the rules could not see every value that may hold an attack. A tenant's rule that panics is counted by its
-// ID and skipped.
+// The host's fail policy applies to a request that is not inspected in full: after a panic, without an inspection slot
+// (Input.Overload), beyond the body limit, or without the tenant's rules. Such requests are counted by cause and
+// outcome. A tenant's rule that panics is counted by its ID and skipped.
+//
+// A query or form with more than 1,000 arguments is malicious. A JSON body may have more fields. It counts as over the
+// limit only if the rules could not see every value that may hold an attack.
 package waf
 
 import (

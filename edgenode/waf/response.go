@@ -106,5 +106,5 @@ func (r *Response) text() ([]byte, bool) {
 		return nil, false
 	}
 	text, err := io.ReadAll(io.LimitReader(z, ResponseLimit))
-	return text, err == nil || errors.Is(err, io.ErrUnexpectedEOF) // an unexpected EOF is normal, because Body is only a prefix
+	return text, err == nil || errors.Is(err, io.ErrUnexpectedEOF) // Body is only a prefix, so it may end early
 }

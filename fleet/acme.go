@@ -45,8 +45,8 @@ const (
 	// CAOrderWindow is the sliding window in which orders are counted, at a resolution of CAOrderBucket.
 	CAOrderWindow = 3 * time.Hour
 	CAOrderBucket = 10 * time.Minute
-	// FailureWindow is the sliding window in which the failed validations of a name are counted. At most
-	// MaxOrderFailures are stored.
+	// FailureWindow is the sliding window in which the failed validations of a name are counted. An order stores at
+	// most MaxOrderFailures of them.
 	FailureWindow    = time.Hour
 	MaxOrderFailures = 16
 	// CertificateWindow is the sliding window in which the certificates of a registered domain are counted.
@@ -73,8 +73,8 @@ func (c CAOrderCount) inWindow(now time.Time) bool {
 	return now.Before(c.At.Add(CAOrderBucket + CAOrderWindow))
 }
 
-// RecentOrders returns the number of orders in the window. If n is at least limit, free is the time at which the count
-// drops below limit.
+// RecentOrders returns n, the number of orders in CAOrderWindow. If n is at least limit, free is the time at which the
+// count drops below limit. Otherwise, free is zero.
 func (a CAState) RecentOrders(now time.Time, limit int) (n int, free time.Time) {
 	for _, c := range a.Orders {
 		if c.inWindow(now) {

@@ -77,8 +77,8 @@ func (c Catalog) VersionStatus(n Node, now time.Time) *VersionStatus {
 }
 
 // CheckEnrollment returns ErrDenied if a new node runs an end-of-life version. An unpublished version inherits the
-// status of the next newer release. Enrolled nodes are never cut off for their version, because they would keep serving
-// without new rules and certificates.
+// status of the next newer release. Nodes that are already enrolled are never rejected for their version, because they
+// would keep serving without new rules and certificates.
 func (c Catalog) CheckEnrollment(software string, now time.Time) error {
 	version := strings.TrimPrefix(software, "v")
 	if !validVersion(version) { // development build
@@ -196,7 +196,7 @@ func (f ReleaseFinding) Validate() error {
 }
 
 // CheckFindings returns the names of the open critical findings of r. If there are any, it returns ErrConflict unless
-// override is set, and ErrInvalid unless a reason is given.
+// override is set. An override without a reason results in ErrInvalid.
 func CheckFindings(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
 	for _, f := range findings {
 		if !f.Blocks(r) {

@@ -143,7 +143,8 @@ type Certificate struct {
 	CA string `json:"ca,omitempty"`
 	// Source is "uploaded" for an uploaded certificate and empty for an ACME certificate.
 	Source string `json:"source,omitempty"`
-	// RemovedAt is when the owner removed an uploaded certificate. It is served until a replacement is available.
+	// RemovedAt is when the owner removed an uploaded certificate. The certificate is still served until a replacement
+	// is available.
 	RemovedAt time.Time `json:"removed_at,omitzero"`
 	// Revoke is the reason for a requested revocation, which happens once the replacement is served.
 	Revoke RevocationReason `json:"revoke,omitempty"`
@@ -207,7 +208,7 @@ func (c Certificate) PlanRenewal(start, end time.Time, explanation string) Renew
 		at := start.Add(c.Jitter(end.Sub(start))).UTC().Truncate(time.Second)
 		return Renewal{At: at, Source: RenewalCA, Start: start.UTC(), End: end.UTC(), Explanation: explanation}
 	}
-	// Renew when a third of the lifetime remains, with up to 1/60 of it as jitter (36 hours for 90 days).
+	// Renew when a third of the lifetime remains. The jitter is up to 1/60 of the lifetime (36 hours for 90 days).
 	lifetime := c.NotAfter.Sub(c.NotBefore)
 	at := c.NotAfter.Add(-lifetime / 3).Add(c.Jitter(lifetime / 60)).UTC().Truncate(time.Second)
 	return Renewal{At: at, Source: RenewalLifetime}
@@ -263,7 +264,8 @@ const SourceUploaded = "uploaded"
 // certificate.
 func (c Certificate) IsUploaded() bool { return c.Source == SourceUploaded && c.RemovedAt.IsZero() }
 
-// ExpiryNotices lists how long before expiry users are warned about a certificate that cannot be renewed automatically.
+// ExpiryNotices lists the times before expiry at which users are warned about a certificate that cannot be renewed
+// automatically.
 var ExpiryNotices = []time.Duration{30 * 24 * time.Hour, 14 * 24 * time.Hour, 7 * 24 * time.Hour}
 
 // RevocationReason is a certificate revocation reason (RFC 5280 section 5.3.1).

@@ -110,8 +110,8 @@ type RemovedMember struct {
 func RemovedKey(id MemberID, join TokenID) string { return string(id) + "/" + string(join) }
 
 // SignedIncarnation is a statement, signed with the recovery key, that starts a new incarnation of a cluster. Nodes
-// require it before they accept manifests of a higher incarnation, so the manifest key alone cannot start one. Package
-// manifest signs and verifies it.
+// require the statement before they accept manifests of a higher incarnation, so the manifest key alone cannot start an
+// incarnation. Package manifest signs and verifies the statement.
 type SignedIncarnation struct {
 	// Statement is the exact JSON that was signed.
 	Statement []byte `json:"statement"`
@@ -142,7 +142,8 @@ type IncarnationRecord struct {
 	From uint64 `json:"from"`
 	// Snapshot is the restored snapshot, if any.
 	Snapshot *SnapshotOrigin `json:"snapshot,omitempty"`
-	// Statement is the signed statement for nodes. Without it, they keep their last-known-good state.
+	// Statement is the signed statement that nodes need to accept the incarnation. Until they receive it, nodes keep
+	// their last-known-good state.
 	Statement *SignedIncarnation `json:"statement,omitempty"`
 	Meta
 }
@@ -183,7 +184,7 @@ type BackupStatus struct {
 	Last *Backup `json:"last,omitempty"`
 	// AgeSeconds is the age of the most recent backup in seconds.
 	AgeSeconds int64 `json:"age_seconds,omitempty"`
-	// Error is the cause of the latest attempt's failure and the next step. It is empty after a success.
+	// Error is the reason why the latest attempt failed, with the next step. It is empty after a success.
 	Error string `json:"error,omitempty"`
 	// Retained is the list of backups at the destination as of the latest attempt, oldest first.
 	Retained []Backup `json:"retained"`

@@ -137,7 +137,7 @@ type ResolvedOrigin struct {
 	Instances []Origin `json:"instances"`
 	// Rejected is the list of healthy instances that are not allowed as origins.
 	Rejected []RejectedInstance `json:"rejected,omitempty"`
-	// Condition is true if the instances match the Consul catalog.
+	// Condition is the status of the resolution. Its state is true if the instances match the Consul catalog.
 	Condition Condition `json:"condition"`
 }
 
@@ -175,8 +175,8 @@ func (h Host) CheckInstance(o Origin, zone HostName, allowed []netip.Prefix, edg
 	return h.CheckOrigins(zone, allowed, edgeAddrs)
 }
 
-// Servers returns the origins of h for nodes, with each Consul service replaced by its allowed instances. The result is
-// empty if h has only services without instances.
+// Servers returns the origins of h as sent to nodes, with each Consul service replaced by its allowed instances. The
+// result has at most MaxOriginsPerHost origins. It is empty if h has only services without instances.
 func (h Host) Servers(resolved HostOrigins, allowed []netip.Prefix) []Origin {
 	hasConsul := false
 	for _, o := range h.Spec.Origins {

@@ -108,8 +108,8 @@ type IntegrationHealth struct {
 	Since time.Time `json:"since,omitzero"`
 	// RetryAt is the time of the next attempt.
 	RetryAt time.Time `json:"retry_at,omitzero"`
-	// RetryBatchSize is the number of events that the retried batch is selected from. It lets a new leader resend the
-	// same batch under the same ID.
+	// RetryBatchSize is the number of pending events, before filtering, that the next attempt covers. It lets a new
+	// leader resend the same batch under the same ID.
 	RetryBatchSize int `json:"retry_batch_size,omitempty"`
 	// Stopped is set if the leader suspended delivery.
 	Stopped *IntegrationStop `json:"stopped,omitempty"`

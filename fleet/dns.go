@@ -37,8 +37,8 @@ type DNSSet struct {
 	Regions []RegionName `json:"regions,omitempty"`
 	// Nodes is the sorted list of nodes in the set.
 	Nodes []NodeID `json:"nodes,omitempty"`
-	// Removed is the sorted list of nodes that left the set. Nodes that are not on this list join as soon as they are
-	// healthy.
+	// Removed is the sorted list of nodes that were removed from the set. A node that is not on this list joins the set
+	// as soon as it is healthy.
 	Removed []DNSRemoval `json:"removed,omitempty"`
 	// Frozen is set while more than half of the expected nodes are unhealthy. No node is removed from a frozen set.
 	Frozen *DNSFreeze `json:"frozen,omitempty"`
@@ -66,9 +66,9 @@ const (
 	DNSRemovedRegion     = "region_withdrawn"
 )
 
-// DNSFreeze records that a record set reached its panic threshold.
+// DNSFreeze records that a record set is frozen because more than half of its expected nodes are unhealthy.
 type DNSFreeze struct {
-	// Since is when the threshold was reached.
+	// Since is when the set was frozen.
 	Since time.Time `json:"since"`
 	// Healthy is the number of healthy nodes at the last evaluation.
 	Healthy int `json:"healthy"`

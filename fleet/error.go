@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Sentinel errors. Every error that crosses the API wraps one of them. [KindOf] maps it to an HTTP status and an exit
+// Sentinel errors. Every error that crosses the API wraps a sentinel, which [KindOf] maps to an HTTP status and an exit
 // code.
 var (
 	// ErrInvalid means that the input is invalid. The message names the field and the expected value.

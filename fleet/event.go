@@ -92,8 +92,8 @@ type Event struct {
 	// Country is the client's ISO 3166 two-letter country code, if the node's databases have it.
 	Country string `json:"country,omitempty"`
 
-	// SampledCount is the number of additional identical hits that were counted but not stored. Only the first few per
-	// hour are stored.
+	// SampledCount is the number of additional identical hits that were counted but not stored. Only the first few
+	// identical hits per hour are stored as events.
 	SampledCount uint64 `json:"sampled_count,omitempty"`
 	// Dropped is the number of the tenant's hits that the node dropped before this event, by reason.
 	Dropped map[string]uint64 `json:"dropped,omitempty"`
@@ -134,7 +134,7 @@ const (
 // EventMessage is the message that a node publishes on its event subject.
 type EventMessage struct {
 	// Watermark is the sequence number up to which a majority of members has stored this boot's events. The node has
-	// deleted those events, so a member that lacks some must not wait for them.
+	// deleted those events, so a member that is missing any of them must not wait for a retransmission.
 	Watermark uint64 `json:"watermark,omitempty"`
 	// Event is the published event.
 	Event Event `json:"event"`
@@ -366,7 +366,8 @@ type EventLedger struct {
 	Explanation string `json:"explanation"`
 }
 
-// SpoolTotal is a node's count of a tenant's hits for one boot and UTC day that still has spooled events.
+// SpoolTotal is a node's count of a tenant's hits for one boot and UTC day. The node reports it while events of that
+// day are still spooled.
 type SpoolTotal struct {
 	// Boot is the ID of the worker process that counted the hits.
 	Boot string `json:"boot"`

@@ -181,8 +181,8 @@ func (s HostSpec) CABytes() int {
 	return n
 }
 
-// CheckCAs parses the CA certificates in s. The API and the nodes call it. The state machine does not, because the API
-// has already checked everything in the log.
+// CheckCAs parses the CA certificates in s. The API and the nodes call it. The state machine must not, because X.509
+// parsing varies between Go versions.
 func (s HostSpec) CheckCAs() error {
 	if s.TLS.ClientCA != "" {
 		if _, err := ParseCAs("tls.client_ca", s.TLS.ClientCA); err != nil {

@@ -175,7 +175,8 @@ type HostObserved struct {
 
 // Record is a DNS record that the customer must create.
 type Record struct {
-	// Purpose is certificate, traffic or proof. A proof record shows ownership if the traffic record is an address.
+	// Purpose is certificate, traffic or proof. A proof record establishes ownership if the traffic records are A or
+	// AAAA records.
 	Purpose string `json:"purpose"`
 	// Name is the owner name of the record.
 	Name string `json:"name"`
@@ -279,7 +280,8 @@ func (h Host) CheckOrigins(zone HostName, allowed []netip.Prefix, edgeAddrs []ne
 // ClaimLifetime is how long a tenant has to prove ownership of a host before the host is deleted.
 const ClaimLifetime = 14 * 24 * time.Hour
 
-// Unproven reports whether h's tenant has never proved ownership of the name. An unproven host excludes no other tenant.
+// Unproven reports whether h's tenant has never proved ownership of the name. An unproven host does not prevent other
+// tenants from claiming the name.
 func (h Host) Unproven() bool { return !h.Desired.ClaimExpiresAt.IsZero() }
 
 // ClaimExpired reports whether h is unproven and its deadline has passed.
@@ -313,7 +315,8 @@ const (
 	ReasonCARejectedName   = "CA_REJECTED_NAME"
 	// ReasonCARejected means that the CA rejected the challenge response.
 	ReasonCARejected = "CA_REJECTED"
-	// ReasonCAUntrusted means that clients would reject the new certificate, unlike the certificate that it replaces.
+	// ReasonCAUntrusted means that clients would not trust the new certificate, although they trust the current
+	// certificate.
 	ReasonCAUntrusted    = "CA_UNTRUSTED"
 	ReasonCAUnavailable  = "CA_UNAVAILABLE"
 	ReasonRenewalBlocked = "RENEWAL_BLOCKED"

@@ -36,8 +36,8 @@ type HostTLS struct {
 
 // HSTS is a Strict-Transport-Security header (RFC 6797).
 type HSTS struct {
-	// MaxAge is the time in seconds for which browsers use only HTTPS. With 0, the edge adds no header and passes
-	// through the origin's.
+	// MaxAge is the time in seconds for which browsers use only HTTPS. With 0, the edge adds no header and forwards the
+	// origin's header unchanged.
 	MaxAge int `json:"max_age,omitempty" minimum:"0" doc:"seconds for which browsers use HTTPS only; 0 sends no header"`
 	// IncludeSubdomains reports whether the policy also applies to subdomains.
 	IncludeSubdomains bool `json:"include_subdomains,omitempty"`

@@ -133,8 +133,7 @@ func ParseHostName(s string) (HostName, error) {
 	return HostName(s), nil
 }
 
-// validateLabels validates the labels of a hostname. It runs for every handshake and request, so it must not allocate
-// for valid names.
+// validateLabels runs for every handshake and request, so it must not allocate for a valid hostname.
 func validateLabels(s string) error {
 	labels, last := 0, ""
 	for l := range strings.SplitSeq(s, ".") {
@@ -195,7 +194,8 @@ func ParseHost(s string) (HostName, error) {
 	return HostName(s), nil
 }
 
-// ProofName returns the name of the TXT record that proves ownership of h if h points to the edge with address records.
+// ProofName returns the name of the TXT record that proves ownership of h. The record is needed if h points to the edge
+// with address records instead of a CNAME.
 func (h HostName) ProofName() string { return "_edgefleet." + string(h) }
 
 // ChallengeName returns the name that a CA queries for a DNS-01 challenge.

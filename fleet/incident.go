@@ -163,8 +163,8 @@ func (i Incident) Notice(t TenantID) Event {
 }
 
 // Incident returns the incident to open for the state that r just entered: a failed release, a stuck rollback or
-// unavailable nodes. ok is false for other states and if an operator halted a reversible rollout. The ID is
-// deterministic and changes with the rollout's epoch.
+// unavailable nodes. ok is false for other states. It is also false if an operator halted the rollout, unless the
+// rollout is of a patch plan. The ID is deterministic and changes with the rollout's epoch.
 func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	s = IncidentSpec{Group: r.Group, Rollout: r.ID}
 	failed := r.To.String() + " failed in group " + string(r.Group)

@@ -142,7 +142,8 @@ type Uninspected struct {
 	Last time.Time `json:"last" doc:"time of the last counted request"`
 }
 
-// HostUninspected is one node's running total for a host. Since identifies the total: it changes when counting restarts.
+// HostUninspected is one node's running total of uninspected requests for a host. A change in Since means that the node
+// restarted counting.
 type HostUninspected struct {
 	// Host is the protected hostname.
 	Host HostName `json:"host"`

@@ -84,8 +84,8 @@ func (e Event) Severity() Severity {
 	return Severities[worst]
 }
 
-// Matches reports whether e passes the filters of s. Notices are filtered only by type, because triggers request them
-// explicitly and incidents have no host or client.
+// Matches reports whether e passes the filters of s. Notices are filtered only by type: a trigger requests its notice
+// explicitly, and an incident has no host or client to filter by.
 func (s IntegrationSpec) Matches(e Event) bool {
 	if e.Type.IsNotice() {
 		return len(s.Types) == 0 || slices.Contains(s.Types, e.Type)
@@ -226,8 +226,8 @@ var kindFormats = map[IntegrationKind][]EventFormat{
 // DefaultFormat returns the format used if an integration specifies none.
 func (k IntegrationKind) DefaultFormat() EventFormat { return kindFormats[k][0] }
 
-// chatServices contains the URL schemes of the supported chat and paging services. The value reports whether the URL's
-// host is a server name. Otherwise, the host is a secret or a placeholder.
+// chatServices contains the URL schemes of the supported chat and paging services. The value is true if the host part
+// of the URL names a server, and false if it is a secret or a placeholder.
 var chatServices = map[string]bool{
 	"discord": false, "mattermost": true, "ntfy": true, "pagerduty": false, "pushover": false,
 	"rocketchat": true, "slack": false,

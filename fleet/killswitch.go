@@ -55,7 +55,7 @@ type KillSwitch struct {
 	Meta
 }
 
-// MaxKillSwitchLifetime is the maximum lifetime of a kill switch. Longer exceptions need a rule or a fix.
+// MaxKillSwitchLifetime is the maximum lifetime of a kill switch. To disable a feature for longer, use a rule.
 const MaxKillSwitchLifetime = 30 * 24 * time.Hour
 
 // KillSwitchID returns the ID of the kill switch with the given type, value and tenant.
@@ -202,8 +202,8 @@ func (r NodeRollout) SwitchBundle() SwitchBundle {
 	return b
 }
 
-// ProvenSwitches returns the starting point for the rollout after r. A change that passed the gates up to the last wave
-// is retained.
+// ProvenSwitches returns the switches that the rollout after r starts from. If r is running its last wave, its change
+// has passed the earlier gates and is included. Otherwise, the change is included only if r succeeded.
 func (r NodeRollout) ProvenSwitches() []BundleSwitch {
 	running := r.State == NodeRolloutActive || r.State == NodeRolloutFrozen
 	if running && r.Wave > 0 && r.Wave == len(r.Policy.Waves)-1 {

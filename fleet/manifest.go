@@ -105,8 +105,8 @@ type GroupManifest struct {
 	Meta
 }
 
-// CanaryManifest is the manifest for the node that receives changes first. Its generation is above the group's current
-// generation and below the group's next.
+// CanaryManifest is the manifest for the node that receives changes first. Its generation is higher than that of the
+// group's current manifest and lower than that of the group's next manifest.
 type CanaryManifest struct {
 	// Node is the canary node.
 	Node NodeID `json:"node"`

@@ -217,12 +217,12 @@ func (l NodeLabels) String() string {
 	return strings.Join(names, ", ")
 }
 
-// MaxNodeAbsence is how long after its certificate expired a node can still renew it with its key. After that, the risk
-// that the disk has changed hands is too high.
+// MaxNodeAbsence is how long after the expiry of its certificate a node can still use its key to renew. After that, the
+// risk that someone else has obtained the node's disk is too high.
 const MaxNodeAbsence = 90 * 24 * time.Hour
 
 // NodeRenewal is the state of a node's key rotation. Each renewal is signed with the previous key and introduces a new
-// key. If two machines share an identity, only the first can renew and the second is detected.
+// key. If two machines share an identity, the first to renew invalidates the other's key, which reveals the clone.
 type NodeRenewal struct {
 	// Generation is the number of keys that the node has had since enrollment.
 	Generation uint64 `json:"generation,omitempty"`

@@ -133,12 +133,13 @@ func (r NodeRelease) CanUpgradeFrom(from string) bool {
 type Assignment struct {
 	// Node is the only node that may execute the assignment.
 	Node NodeID `json:"node"`
-	// Version is the order of the assignment. Its generation is the Raft index that created it. A node rejects versions
-	// below the highest that it has seen, which fences former leaders.
+	// Version is the position of the assignment in the node's sequence of assignments. Its generation is the Raft index
+	// that created it. A node rejects versions below the highest that it has seen, so a former leader cannot assign
+	// work.
 	Version Version `json:"version"`
 	// Rollout is the rollout that created the assignment.
 	Rollout RolloutID `json:"rollout,omitempty"`
-	// Epoch is the number of times that the rollout was restarted.
+	// Epoch is the number of times that an operator had resumed, retried or rolled back the rollout.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Kind is os_patch for a patch plan and empty for a binary release.
 	Kind ReleaseKind `json:"kind,omitempty"`
@@ -162,8 +163,8 @@ const (
 	// StepStage downloads and verifies the release and test-loads the node's configuration with it, without serving
 	// traffic. For a patch plan, it verifies the signatures and that the plan applies to the node.
 	StepStage AssignmentStep = "stage"
-	// StepSwitch replaces the running worker, evaluates the replacement, and commits or reverts it. It grants the node
-	// one of the limited update slots. For a patch plan, it has the root helper apply the plan.
+	// StepSwitch replaces the running worker, evaluates the replacement, and commits or reverts it. The node holds an
+	// update slot during this step. For a patch plan, the root helper applies the plan.
 	StepSwitch AssignmentStep = "switch"
 	// StepCancel discards the staged release and keeps the running release.
 	StepCancel AssignmentStep = "cancel"

@@ -42,8 +42,8 @@ const (
 	MaxCommentLength = 1_024
 )
 
-// Records are the stored forms of objects that have hashes or encrypted secrets. Only the embedded object may be
-// returned by the API, audited or logged.
+// The stored forms of objects. A record adds hashes or encrypted secrets to the object that it embeds. Only the
+// embedded object may be returned by the API, audited or logged.
 type (
 	// TokenRecord is the stored form of an API token.
 	TokenRecord struct {
@@ -108,8 +108,8 @@ type (
 	}
 )
 
-// KEK returns the name of the active key-encryption key. A rotation re-encrypts all cluster secrets atomically, so any
-// of them identifies it.
+// KEK returns the name of the active key-encryption key. A rotation re-encrypts all cluster secrets atomically, so
+// every secret names the same key.
 func (c ClusterRecord) KEK() string { return c.Secrets[SecretManifestKey].Key }
 
 // HashBytes is the length of a stored secret hash (SHA-256).

@@ -163,8 +163,9 @@ type PendingUpdates struct {
 }
 
 const (
-	// Package managers flag security updates but do not rate them, so their deadlines are those of these finding
-	// severities. A required reboot has the security deadline because the installed fixes are not running yet.
+	// Package managers flag security updates but do not rate their severity. Pending updates therefore get the
+	// deadlines of these fixed severities. A required reboot has the security deadline, because the installed fixes are
+	// not running yet.
 	securityUpdateSeverity = FindingHigh
 	otherUpdateSeverity    = FindingLow
 	// maxListsAgeDays is the age after which package lists are too old to show which updates are missing.

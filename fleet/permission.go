@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Permission is the right to perform a class of API operations. Every operation requires one. Access is denied by
-// default.
+// Permission is the right to perform a class of API operations. Every operation requires a permission, and access is
+// denied by default.
 type Permission string
 
 // Permissions that roles can grant. The caller's scope determines the objects that they apply to: all objects for
@@ -46,11 +46,11 @@ const (
 
 // Pseudo-permissions for operations that require a kind of credential instead of a role.
 const (
-	// PermSelf admits any valid token to operations on itself.
+	// PermSelf allows any valid token to perform operations on itself.
 	PermSelf Permission = "self"
-	// PermNode admits a node certificate to operations on that node.
+	// PermNode requires a node certificate and allows operations on that node only.
 	PermNode Permission = "node"
-	// PermMember admits a member certificate.
+	// PermMember requires a member certificate.
 	PermMember Permission = "member"
 	// PermPublic requires no credentials. The request body carries any required proof.
 	PermPublic Permission = "public"

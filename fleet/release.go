@@ -125,7 +125,8 @@ func (g Group) Rules() GroupRuleset {
 	return *g.Ruleset
 }
 
-// RollbackVersion returns the version to run after a rollback of from. It returns BuiltIn instead of "".
+// RollbackVersion returns the version to run after the version from is rolled back. It returns BuiltIn for the built-in
+// rules.
 func (r GroupRuleset) RollbackVersion(from string) string {
 	if current := cmp.Or(r.Release, BuiltIn); current != from {
 		return current
@@ -133,8 +134,8 @@ func (r GroupRuleset) RollbackVersion(from string) string {
 	return cmp.Or(r.Previous, BuiltIn)
 }
 
-// StillRuns reports whether nodes still run the release of the finished rollout o: the whole group if o succeeded, and
-// the canary nodes otherwise.
+// StillRuns reports whether the release of the finished rollout o is still deployed. It checks the whole group if o
+// succeeded, and the canary nodes otherwise.
 func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	if o.State == NodeRolloutSucceeded {
 		return cmp.Or(r.Release, BuiltIn) == o.To.Version
@@ -142,9 +143,9 @@ func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	return r.Canary != nil && cmp.Or(r.Canary.Release, BuiltIn) == o.To.Version
 }
 
-// ApplyRollout returns r updated for a step of the managed rules rollout o, whose previous state was before. The nodes
-// that received the release form the canary. When o succeeds, its release applies to the whole group, including nodes
-// that were unavailable or enroll later.
+// ApplyRollout returns r updated for a step of the managed rules rollout o. before is the state of o prior to that
+// step. The nodes that received the release form the canary. When o succeeds, its release applies to the whole group,
+// including nodes that were unavailable or enroll later.
 func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) GroupRuleset {
 	version := o.To.Version
 	if version == BuiltIn {

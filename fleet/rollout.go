@@ -20,9 +20,9 @@ type NodeRollout struct {
 	// Emergency reports whether the rollout is an urgent fix. It has fewer and shorter waves and ignores customer
 	// maintenance windows.
 	Emergency bool `json:"emergency,omitempty"`
-	// Policy is the group's rollout policy at the start, without empty waves.
+	// Policy is the group's rollout policy as of the start of the rollout, without waves that have no nodes.
 	Policy RolloutPolicy `json:"policy"`
-	// Owner is the party that owns the node updates and started the rollout. Empty means the vendor.
+	// Owner is the party that started the rollout and is responsible for updating the nodes. Empty means the vendor.
 	Owner Party `json:"owner,omitempty"`
 	// CreatedBy is the actor that started the rollout.
 	CreatedBy string `json:"created_by,omitempty"`
@@ -93,7 +93,7 @@ type RolloutProgress struct {
 	Cause RolloutCause `json:"cause,omitempty"`
 	// Detail is the human-readable reason for the state.
 	Detail string `json:"detail,omitempty"`
-	// Epoch is the number of times that an operator restarted the rollout.
+	// Epoch is the number of times that an operator resumed, retried or rolled back the rollout.
 	Epoch uint64 `json:"epoch"`
 	// Wave is the index of the current wave. Wave 0 is the canary.
 	Wave int `json:"wave"`
@@ -101,7 +101,7 @@ type RolloutProgress struct {
 	BakeUntil time.Time `json:"bake_until,omitzero"`
 	// LastEvaluatedAt is when a leader last evaluated the wave. Gaps in evaluation extend the bake.
 	LastEvaluatedAt time.Time `json:"last_evaluated_at,omitzero"`
-	// ClearSince is the time since which the cause of a freeze has been absent.
+	// ClearSince is when the cause of a freeze cleared.
 	ClearSince time.Time `json:"clear_since,omitzero"`
 	// StalledSince is the time since which no node of the wave could switch because other nodes are out of service.
 	StalledSince time.Time `json:"stalled_since,omitzero"`
@@ -126,7 +126,8 @@ const (
 	// rollout to end.
 	NodeRolloutReady  NodeRolloutState = "ready"
 	NodeRolloutActive NodeRolloutState = "active"
-	// NodeRolloutPaused is a hold that an operator must lift. NodeRolloutFrozen is an automatic hold.
+	// NodeRolloutPaused means that the rollout waits until an operator resumes it. NodeRolloutFrozen means that it
+	// resumes automatically once the cause clears.
 	NodeRolloutPaused    NodeRolloutState = "paused"
 	NodeRolloutFrozen    NodeRolloutState = "frozen"
 	NodeRolloutSucceeded NodeRolloutState = "succeeded"
@@ -246,8 +247,8 @@ const (
 	NodeUpdateSwitching NodeUpdateState = "switching"
 	NodeUpdateProbation NodeUpdateState = "probation"
 	NodeUpdateCommitted NodeUpdateState = "committed"
-	// NodeUpdateReverted means that the node runs its previous release again. NodeUpdateNacked means that it rejected
-	// the release before it got a slot.
+	// NodeUpdateReverted means that the node runs its previous release again. NodeUpdateNacked means that the node
+	// rejected the release before it got an update slot.
 	NodeUpdateReverted NodeUpdateState = "reverted"
 	NodeUpdateNacked   NodeUpdateState = "nacked"
 	// NodeUpdateFailed means that the patch plan was only partly applied. The node serves traffic if it can.
@@ -324,8 +325,8 @@ func (r NodeRollout) Summary() NodeRollout {
 	return r
 }
 
-// SharesLane reports whether r and o use the same queue of the same group. Kill switches have a separate queue because
-// they mitigate incidents and must not wait for other rollouts.
+// SharesLane reports whether r and o are in the same lane, which is a queue of rollouts for one group. Kill switches
+// have a separate lane, because they mitigate incidents and must not wait for other rollouts.
 func (r NodeRollout) SharesLane(o NodeRollout) bool {
 	return r.Group == o.Group && (r.To.Kind == ReleaseKillSwitch) == (o.To.Kind == ReleaseKillSwitch)
 }
@@ -412,8 +413,8 @@ func (p RolloutPolicy) WithPace(pace Pace) RolloutPolicy {
 	return p
 }
 
-// Apply returns r with c applied at the given time, and the resulting assignments, which get version v. It returns
-// ErrConflict for an invalid transition.
+// Apply returns r with c applied at the given time. It also returns the resulting assignments, which get version v. It
+// returns ErrConflict for an invalid transition.
 func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollout, []Assignment, error) {
 	if !r.State.CanTransitionTo(c.State) {
 		return r, nil, NewError(ErrConflict, "state", "rollout %s is %s and cannot become %s", r.ID, r.State, c.State)

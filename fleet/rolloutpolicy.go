@@ -19,12 +19,13 @@ type RolloutPolicy struct {
 	Probation int `json:"probation_seconds"`
 	// HoldTimeout is the time in seconds that a rollout stays frozen for lack of data or nodes before it rolls back.
 	HoldTimeout int `json:"hold_timeout_seconds"`
-	// MinRequests is the minimum number of requests per cohort for a conclusive verdict. 0 disables traffic comparison.
+	// MinRequests is the minimum number of requests that the updated nodes and the baseline each need for a conclusive
+	// verdict. 0 disables traffic comparison.
 	MinRequests uint64 `json:"min_requests"`
 	// Thresholds is the list of gate thresholds. Empty selects the defaults.
 	Thresholds []Threshold `json:"thresholds,omitempty"`
-	// Windows is the list of maintenance windows in which nodes may switch. Empty means any time. If both vendor and
-	// client have windows, one of each must be open.
+	// Windows is the list of maintenance windows in which nodes may switch. Empty means any time. If both the vendor
+	// and the client have windows, a window of each party must be open.
 	Windows []Window `json:"windows,omitempty"`
 	// Ring is the ring, from 0 to 3, to which a binary release must be promoted before the group accepts it.
 	Ring int `json:"ring,omitempty"`
@@ -55,7 +56,7 @@ func (u GroupUpdates) RollbackTarget(from ListedRelease, listed func(version str
 	return ListedRelease{}
 }
 
-// RecordResult returns u updated for a finished rollout of r. A good release becomes the newest stable release.
+// RecordResult returns u updated for a finished rollout of r. If good is set, r becomes the newest stable release.
 // Otherwise, r is removed from the stable releases.
 func (u GroupUpdates) RecordResult(r ListedRelease, good bool) GroupUpdates {
 	rest := slices.DeleteFunc(slices.Clone(u.Stable), func(s ListedRelease) bool { return s.Version == r.Version })
@@ -133,8 +134,8 @@ const (
 	MaxFreeze  = 366 * 24 * time.Hour
 )
 
-// Blocks reports whether f holds a rollout of r to group g at now. A pin affects only binary releases, so patch plans
-// and managed rules proceed.
+// Blocks reports whether f holds a rollout of r to group g at now. A freeze with Except or Only set holds only binary
+// releases, so patch plans and managed rules proceed.
 func (f Freeze) Blocks(g GroupName, r ListedRelease, now time.Time) bool {
 	excepted := f.Except != "" && (f.Except == r.Version || r.Kind != "")
 	targeted := f.Only == "" || f.Only == r.Version && r.Kind == ""
@@ -234,8 +235,9 @@ func (p RolloutPolicy) ForEmergency() RolloutPolicy {
 	return p
 }
 
-// IsFasterThanEmergency reports whether p is less cautious than the emergency policy for a group of the given size.
-// That is the case if it has no traffic gate or exceeds 10% of the nodes before two minutes of bake time.
+// IsFasterThanEmergency reports whether p is less cautious than the emergency policy for a group with the given number
+// of nodes. That is the case if p disables traffic comparison, or if it updates more than 10% of the nodes before two
+// minutes of bake time have passed.
 func (p RolloutPolicy) IsFasterThanEmergency(nodes int) bool {
 	bakeSeconds := 0
 	for i, w := range p.Waves {

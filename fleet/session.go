@@ -111,8 +111,8 @@ type Report struct {
 	Software string `json:"software"`
 	// Serving reports whether the worker is serving requests.
 	Serving bool `json:"serving"`
-	// Manifests is the status of each manifest kind. Periodic heartbeats include all kinds. Reports in between may omit
-	// kinds that are unchanged in this boot.
+	// Manifests is the status of each manifest kind. Periodic heartbeats include all kinds. Other reports may omit the
+	// kinds that are unchanged since the worker's previous report.
 	Manifests []ManifestReport `json:"manifests"`
 	// Counters is the list of per-tenant totals since boot, at most 1,000 (MaxCounters). Further tenants follow in
 	// later reports.
@@ -138,8 +138,8 @@ type Report struct {
 	Format int `json:"format,omitempty"`
 }
 
-// MergeKnown returns r with the omitted manifest kinds copied from known. boot is the boot that reported known. If it
-// differs from r.Boot, r is returned unchanged.
+// MergeKnown returns r with the manifest kinds that it omits copied from known. boot identifies the worker process that
+// reported known. If r comes from another process, it is returned unchanged.
 func (r Report) MergeKnown(boot string, known []ManifestReport) Report {
 	if boot == r.Boot {
 		r.Manifests = MergeManifestReports(known, r.Manifests)
@@ -184,8 +184,8 @@ const MaxRejectedBundles = 16
 // MaxMissingCertificates is the maximum length of Report.MissingCertificates.
 const MaxMissingCertificates = 16
 
-// Limits on the strings of a report, in bytes. maxReportText applies to IDs and versions. maxReason applies to a
-// manifest's rejection reason and to its root, which can be any string if the manifest was rejected.
+// Limits on the strings of a report, in bytes. maxReportText applies to IDs and versions. maxReason applies to reasons
+// and to the root of a manifest. The root of a rejected manifest can be any string.
 const (
 	maxReportText = 128
 	maxReason     = 4 << 10
@@ -273,7 +273,7 @@ type TenantCounters struct {
 	Errors uint64 `json:"errors,omitempty"`
 	// Panics is the number of requests that caused a panic in the tenant's rules or the handler.
 	Panics uint64 `json:"panics,omitempty"`
-	// LockedOutHost is a host for which all clients are blocked since this canary node applied the tenant's last
+	// LockedOutHost is a host for which this canary node has blocked all clients since it applied the tenant's last
 	// change.
 	LockedOutHost HostName `json:"locked_out_host,omitempty"`
 	// LockedOutClients is the number of that host's clients with a blocked request that the previous rules would have

@@ -111,8 +111,8 @@ func (g Group) Validate() error {
 // ClientOwned reports whether a client runs the nodes of g.
 func (g Group) ClientOwned() bool { return g.Spec.Form != SecurityEdge }
 
-// CheckTenant returns ErrConflict if g must not serve t. The nodes of a group receive the private keys and the traffic
-// of all its tenants.
+// CheckTenant returns ErrConflict if g must not serve t. The check matters because the nodes of a group receive the
+// private keys and the traffic of all the group's tenants.
 func (g Group) CheckTenant(t Tenant) error {
 	switch {
 	case g.Owner != "" && g.Owner != t.ID:
@@ -168,8 +168,9 @@ type GroupEpoch struct {
 // incarnationBits is the bit offset of the incarnation in a key epoch.
 const incarnationBits = 32
 
-// Key returns the epoch value used in key derivation and envelopes. It includes the incarnation because a restore
-// rewinds Number, and a node that was revoked after the backup may know the keys for those numbers.
+// Key returns the epoch value used in key derivation and envelopes. The value includes the incarnation so that it never
+// repeats. A restore rewinds Number, and a node that was revoked after the backup may know the keys for the repeated
+// numbers.
 func (e GroupEpoch) Key(incarnation uint64) uint64 {
 	return (max(incarnation, 1)-1)<<incarnationBits + e.Number
 }

@@ -175,7 +175,7 @@ func (r TenantRollout) Status() ChangeStatus {
 	}
 }
 
-// String describes the status as a predicate that follows "the change".
+// String describes the status as a phrase that completes the sentence "the change ...".
 func (s ChangeStatus) String() string {
 	switch {
 	case s.Quarantine != nil:

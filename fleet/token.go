@@ -126,8 +126,8 @@ func (t Token) Expired(now time.Time) bool { return !t.ExpiresAt.IsZero() && !no
 // IdleSince reports whether t was neither used nor created since the given time.
 func (t Token) IdleSince(since time.Time) bool { return later(t.LastUsedAt, t.CreatedAt).Before(since) }
 
-// IsPersonal reports whether only the owner saw the secret at creation. Two-person approval accepts only personal
-// tokens.
+// IsPersonal reports whether t was created by its owner, so that no other user has seen the secret. Two-person approval
+// accepts only personal tokens.
 func (t Token) IsPersonal() bool { return t.Owner != "" && t.CreatedBy == t.Owner }
 
 func (t Token) validateAccess() error {

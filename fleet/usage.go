@@ -18,8 +18,8 @@ const (
 func (n NodeID) UsageSubject() string { return "use." + string(n) }
 
 // HostUsage is a node's endpoint statistics for a host since its last report. It contains names and counts, never
-// values. It covers only requests without a detected attack that the origin handled, and omits names that fewer than
-// three clients sent.
+// values. It covers only requests that the origin handled and in which no attack was detected. Names that fewer than
+// three clients sent are omitted.
 type HostUsage struct {
 	// Node is the reporting node.
 	Node NodeID `json:"node"`
@@ -39,7 +39,7 @@ type EndpointUsage struct {
 	Path string `json:"path" example:"/users/*/orders"`
 	// Requests is the number of requests.
 	Requests uint64 `json:"requests"`
-	// RateExceeded is the number of write requests by which clients exceeded 10 per minute (HumanRequestsPerMinute).
+	// RateExceeded is the number of write requests in excess of 10 per minute per client (HumanRequestsPerMinute).
 	RateExceeded uint64 `json:"rate_exceeded,omitempty"`
 	// Parameters is the list of observed parameters.
 	Parameters []ParameterUsage `json:"parameters,omitempty"`

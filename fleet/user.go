@@ -46,11 +46,12 @@ type User struct {
 	Tenant TenantID `json:"tenant,omitempty"`
 	// Spec is the administrator-defined configuration.
 	Spec UserSpec `json:"spec"`
-	// Activated reports whether the user has had a personal token. Before activation, rotating a token created by
-	// another user makes it personal. Afterward it does not, which prevents impersonation.
+	// Activated reports whether the user has ever had a personal token. Before activation, a token created by another
+	// user becomes personal when it is rotated. After activation, such a token never becomes personal, which prevents
+	// impersonation.
 	Activated bool `json:"activated,omitempty"`
-	// IntroducedBy is the user who created the first token while two-person approval was enabled. The two cannot
-	// approve each other's requests.
+	// IntroducedBy is the user who created this user's first token while two-person approval was enabled. The two users
+	// cannot approve each other's requests.
 	IntroducedBy UserID `json:"introduced_by,omitempty"`
 	// LastSeenAt is when any of the user's tokens was last used, accurate to a few minutes.
 	LastSeenAt time.Time `json:"last_seen_at,omitzero"`

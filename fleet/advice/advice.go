@@ -142,8 +142,8 @@ func (s *Suggestion) assignID() {
 var loginPath = regexp.MustCompile(
 	`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passwords?|reset\w*|forgot\w*|tokens?|otp|verify\w*|2fa|mfa|register|sign-?up)/?$`)
 
-// suggestRateLimits suggests limits for endpoints that are open to brute force, if legitimate clients rarely exceed the
-// limit.
+// suggestRateLimits suggests rate limits for login endpoints, which attract brute-force attacks. It skips an endpoint
+// unless legitimate clients rarely exceed the limit.
 func (f Facts) suggestRateLimits() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {

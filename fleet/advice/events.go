@@ -21,7 +21,8 @@ const (
 	// minBenignClients is the number of benign clients that an exclusion requires. A single client could be a slow
 	// attacker.
 	minBenignClients = 4
-	// minShare is the required share of benign clients, and of payloads that look like text.
+	// minShare is the share of clients that must be benign, and of payloads that must look like text, for an exclusion.
+	// It is also the share of events that must look like attacks for a virtual patch.
 	minShare = 0.8
 	// minClean is the number of legitimate requests needed to trust the usage statistics of an endpoint or parameter.
 	minClean = 100

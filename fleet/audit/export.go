@@ -109,7 +109,8 @@ func (w *Writer) writeLine(l line) error {
 	return nil
 }
 
-// Skip advances the part to entry to without writing. It is used for ranges without entries of the tenant.
+// Skip advances the part to the entry with sequence number to and the given hash, without writing anything. A tenant
+// export uses it for ranges in which the tenant has no entries.
 func (w *Writer) Skip(to uint64, hash string) { w.end.Seq, w.end.Hash = to, hash }
 
 // WriteBlock writes the entries that c covers, followed by c. A tenant export omits other tenants' entries.

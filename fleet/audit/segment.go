@@ -11,7 +11,8 @@ import (
 // segmentFormat is the version of the segment file format: a header line, then one entry per line.
 const segmentFormat = 1
 
-// MaxSegmentBytes is the maximum size of a segment's entries. A larger entry gets a separate segment.
+// MaxSegmentBytes is the maximum total size of a segment's entries. A single entry that exceeds it gets its own
+// segment.
 const MaxSegmentBytes = 4 << 20
 
 // MaxLine is the maximum size of a line in bytes. An entry's Before and After come from commands of up to 4 MiB each.

@@ -265,8 +265,8 @@ func (v *Verifier) endPart(e End) error {
 	return nil
 }
 
-// Next returns the first entry of the next part and the last entry of the export, for resuming an interrupted export.
-// Both are 0 before the first part ends and within a part.
+// Next returns the sequence numbers needed to resume an interrupted export: the first entry of the next part and the
+// last entry of the export. Both are 0 unless the verifier has just completed a part.
 func (v *Verifier) Next() (next, until uint64) {
 	if v.part != nil || v.last == nil {
 		return 0, 0

@@ -173,7 +173,7 @@ func (i *Index) Blobs() iter.Seq[fleet.Digest] {
 	}
 }
 
-// AddedSince yields the digests that are new compared with prev.
+// AddedSince yields the digests of the root, shards and bundles that changed since prev.
 func (i *Index) AddedSince(prev *Index) iter.Seq[fleet.Digest] {
 	return func(yield func(fleet.Digest) bool) {
 		if i.Root == prev.Root || !yield(i.Root) {

@@ -157,8 +157,8 @@ func IsApex(h fleet.HostName) bool {
 	return (listed || strings.Contains(suffix, ".")) && Registered(h) == string(h)
 }
 
-// Records returns the DNS records that the owner of h must create. An apex points to the edge with address records.
-// Those are shared by many hosts, so a TXT record proves ownership.
+// Records returns the DNS records that the owner of h must create. An apex cannot have a CNAME, so it points to the
+// edge with address records. All hosts share those addresses, so the apex also needs a TXT record to prove ownership.
 func Records(h fleet.Host, zone fleet.HostName, edge []netip.Addr) []fleet.Record {
 	out := h.Records(zone)
 	if !IsApex(h.Name) {

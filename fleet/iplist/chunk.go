@@ -22,7 +22,8 @@ const (
 // maxChunkBytes is the maximum size of any chunk.
 const maxChunkBytes = maxChunkPrefixes * (2 + 16)
 
-// v6Offset is added to the length of an IPv6 prefix in a chunk.
+// v6Offset is added to the length of an IPv6 prefix in a chunk. It distinguishes IPv6 from IPv4, whose lengths end at
+// 32.
 const v6Offset = 33
 
 // Sort sorts prefixes in chunk order and removes duplicates.
@@ -57,7 +58,8 @@ func Split(prefixes []netip.Prefix) [][]byte {
 	return chunks
 }
 
-// isBoundary reports whether a chunk ends after the given item. The average chunk has size items.
+// isBoundary reports whether a chunk ends after the item identified by kind and text. Unless force is set, the result
+// depends only on the item's hash, and is true for one in size items on average.
 func isBoundary(size uint64, force bool, kind byte, text []byte) bool {
 	h := fnv.New64a()
 	_, _ = h.Write(append([]byte{kind}, text...)) // never fails

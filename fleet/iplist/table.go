@@ -57,8 +57,8 @@ func Covers(target string, a netip.Addr, place Place) bool {
 	return err == nil && p.Contains(a.Unmap())
 }
 
-// expiries holds an address's expiry on each of fleet.IPLists, in Unix seconds. 0 means not listed, and forever no
-// expiry.
+// expiries holds an address's expiry on each of fleet.IPLists, in Unix seconds. The value 0 means that the address is
+// not listed. The constant forever means that the listing never expires.
 type expiries [3]uint32
 
 const forever = math.MaxUint32
@@ -171,8 +171,8 @@ type Table struct {
 	places map[string]expiries
 }
 
-// Load builds the table of a bundle, retrieving chunks with fetch. If the feeds are unchanged, it reuses those of
-// previous, which may be nil.
+// Load builds the table of a bundle, retrieving chunks with fetch. It reuses the feeds of previous if they are
+// unchanged. previous may be nil.
 func Load(b fleet.ListsBundle, previous *Table, fetch func(fleet.Digest) ([]byte, error)) (*Table, error) {
 	t := &Table{places: map[string]expiries{}, chunks: b.Feeds}
 	var err error

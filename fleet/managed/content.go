@@ -65,8 +65,8 @@ type Exclusion struct {
 	Only string `json:"only,omitempty"`
 	// Except is a case-insensitive regular expression. A match is ignored if the value matches it.
 	Except string `json:"except,omitempty"`
-	// InCode excludes a match that lies in Markdown code: the rule no longer matches the value, as an argument, once its
-	// code blocks and spans are removed.
+	// InCode reports whether matches inside Markdown code are ignored. A match is inside code if the rule no longer
+	// matches the value, inspected as an argument, after its code blocks and spans are removed.
 	InCode bool `json:"in_code,omitempty"`
 	// Reason describes the false positive.
 	Reason string `json:"reason"`

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// assignments returns the spans of the values that text gives to sensitive names. It needs no valid syntax, so it also
-// works on fragments and on formats that have no parser.
+// assignments returns the spans of the values that are assigned to sensitive names in text. It needs no valid syntax,
+// so it also works on fragments and on formats that have no parser.
 func (m *Masker) assignments(text string) []span {
 	var spans []span
 	tagEnd := 0 // a tag in an attribute value is found when that value is searched
@@ -107,8 +107,8 @@ func nameBefore(text string, i int) (name span, quoted bool) {
 	return span{start, end}, quoted
 }
 
-// isPrefixOrType reports whether the colon that starts after is not an assignment: it ends a hostname, an XML
-// namespace prefix, or the name in a GraphQL variable definition.
+// isPrefixOrType reports whether the colon between before and after is something other than an assignment. Such a colon
+// ends a hostname, an XML namespace prefix, or the name in a GraphQL variable definition. The colon is after[0].
 func isPrefixOrType(before, after string) bool {
 	if strings.HasSuffix(before, "$") {
 		return isGraphQLArgument(before)
@@ -153,7 +153,7 @@ func until(text string, i int, terminator *regexp.Regexp) int {
 	return len(text)
 }
 
-// quoteEnd returns the index after the string that opens at text[start], or the end of an unterminated one.
+// quoteEnd returns the index after the string that opens at text[start], or len(text) if the string is unterminated.
 func quoteEnd(text string, start int) int {
 	for i := start + 1; i < len(text); i++ {
 		switch text[i] {
@@ -195,7 +195,8 @@ func bracketEnd(text string, start int) int {
 	return len(text)
 }
 
-// blockEnd extends a YAML value that ends at end over the lines that are indented more than its key.
+// blockEnd returns the end of a YAML value, including the following lines that are indented more than its key. key is
+// the index of the key, and end is the end of the value's first line.
 func blockEnd(text string, key, end int) int {
 	if !strings.HasPrefix(text[end:], "\n") && !strings.HasPrefix(text[end:], "\r\n") {
 		return end
@@ -260,7 +261,8 @@ func elementEnd(text string, open tag) int {
 	return len(text)
 }
 
-// sensitiveFields returns the spans of the fields of text that have a sensitive name, or get one from another field.
+// sensitiveFields returns the spans of the field values in text that are sensitive. Either the field has a sensitive
+// name, or another field labels it with such a name (see labeled).
 func (m *Masker) sensitiveFields(text string, fields []field) []span {
 	entries := make([]entry, len(fields))
 	var spans []span

@@ -13,7 +13,7 @@ import (
 const (
 	// minSecret is the minimum length of a value that is searched for inside other values.
 	minSecret = 4
-	// maxSecrets limits the values that are searched for. Over it, everything is hidden.
+	// maxSecrets limits the values that are searched for. If a request has more, everything is hidden.
 	maxSecrets = 256
 	// maxWork limits the cost of searching one text, as its length times the number of secrets.
 	maxWork = 2 << 20
@@ -22,14 +22,14 @@ const (
 	maxPointName = 128
 )
 
-// Apply collects the sensitive values of r.
+// Apply collects the sensitive values of r and returns a Masker that hides them.
 func (s *Set) Apply(r *request.Request) *Masker {
 	m := &Masker{set: s, request: r, shortSecrets: map[string]bool{}, hiddenBy: map[string]string{}}
 	if s == nil {
 		return m
 	}
 	for _, p := range r.Problems() {
-		if p.Reason != request.ReasonAmbiguousPath { // an ambiguous path is still parsed, in each of its readings
+		if p.Reason != request.ReasonAmbiguousPath { // an ambiguous path is still parsed
 			m.unparsed = append(m.unparsed, p.Point)
 		}
 	}
@@ -79,7 +79,8 @@ func (m *Masker) collectNamed(r *request.Request, secrets map[string]bool) {
 	m.misread = form && document
 }
 
-// isRedundant reports whether other values hold all the content of values[i], with more accurate boundaries.
+// isRedundant reports whether values[i] need not be searched for credentials. That is the case if other values hold all
+// of its content, with more accurate boundaries.
 func (m *Masker) isRedundant(values []request.Value, i int) bool {
 	p := values[i].Point
 	if isRoot(p, "uri") || isRoot(p, "path") || p[len(p)-1][0] == "percent" {
@@ -139,10 +140,10 @@ var firstWord = regexp.MustCompile(`^(?i:(?:bearer|basic|token) +)?([^\s;,]{4,})
 
 var variableName = regexp.MustCompile(`\$(\w+)`)
 
-// maxVariables limits the sensitive GraphQL variables of a request. Over it, everything is hidden.
+// maxVariables limits the sensitive GraphQL variables of a request. If a request has more, everything is hidden.
 const maxVariables = 64
 
-// addVariables makes the names of the GraphQL variables that are passed to sensitive arguments sensitive too.
+// addVariables marks a GraphQL variable's name as sensitive if the variable is passed to a sensitive argument.
 func (m *Masker) addVariables(r *request.Request) {
 	var names []string
 	for _, v := range r.All() {
@@ -181,7 +182,7 @@ func (m *Masker) sensitiveVariables(text string) []string {
 	return names
 }
 
-// indexNames classifies each name once. Many values can share a long name.
+// indexNames caches isSensitiveName for each name in r, because many values can share a long name.
 func (m *Masker) indexNames(r *request.Request) {
 	m.names = map[string]bool{}
 	for _, v := range r.All() {
@@ -199,7 +200,7 @@ type siblings struct {
 	points  []fleet.Point
 }
 
-// groupSiblings rebuilds the tree of the request from the points of its leaves.
+// groupSiblings returns the values of r grouped by parent. It rebuilds the tree of the request from their points.
 func groupSiblings(r *request.Request) []siblings {
 	type edge struct {
 		parent            int
@@ -246,7 +247,8 @@ func isRepeatedElement(p fleet.Point, i int) bool {
 	return false
 }
 
-// collectLabeled collects the values whose sensitive name is given as data by a sibling.
+// collectLabeled collects the values that a sibling labels with a sensitive name, as in
+// {"name":"password","value":"x"}.
 func (m *Masker) collectLabeled(r *request.Request, secrets map[string]bool) {
 	var found []fleet.Point
 	for _, g := range groupSiblings(r) {
@@ -255,7 +257,8 @@ func (m *Masker) collectLabeled(r *request.Request, secrets map[string]bool) {
 			found = append(found, g.points[i])
 		}
 		for i, e := range g.entries {
-			// An XML attribute names its element. So does the name of a list item that has no recognizable value field.
+			// A label in an XML attribute hides the whole element. A label in a list item hides the whole item if the
+			// item has no recognizable value field.
 			p := g.points[i][:len(g.points[i])-1]
 			isItem := len(values) == 0 && len(p) > 0 && p[len(p)-1][0] == "array" &&
 				slices.Contains([]string{"name", "key", "field"}, fold(e.name))
@@ -291,7 +294,7 @@ func (m *Masker) collectPath(r *request.Request, secrets map[string]bool) {
 		m.overflow = true
 		return
 	}
-	// The segments of a document are arbitrary cuts of it.
+	// A document in the path is split at its slashes, which are not field boundaries. All its segments are hidden.
 	document := documentStart(path)
 	plain := strings.Split(path[:document], "/")
 	for _, v := range r.All() {

@@ -15,7 +15,7 @@ const (
 	// MaxExcerpts is the maximum number of excerpts.
 	MaxExcerpts = 8
 
-	// A value of at most shortValue bytes is shown whole. A longer one is cut to the match and its context.
+	// A value of at most shortValue bytes is shown whole. A longer value is cut to the match and its context.
 	shortValue    = 96
 	contextBefore = 24
 	contextAfter  = 48
@@ -36,8 +36,8 @@ type Match struct {
 	Detect func(string) bool
 }
 
-// Excerpts returns short, masked excerpts of the innermost values that matched, without duplicates. It returns only
-// Hidden if there is a matched value but nothing of it may be shown.
+// Excerpts returns short, masked excerpts of the innermost values that matched, without duplicates. If a value matched
+// but no part of it may be shown, the only excerpt is Hidden.
 func (m *Masker) Excerpts(matches []Match) []string {
 	var excerpts []string
 	budget, hidden := excerptBudget, false
@@ -57,7 +57,7 @@ func (m *Masker) Excerpts(matches []Match) []string {
 			}
 		}
 	}
-	// An excerpt in which every field is hidden is useful only if there is no other.
+	// An excerpt in which every field is hidden is useful only if there are no other excerpts.
 	if others := slices.DeleteFunc(slices.Clone(excerpts), isOutline); len(others) > 0 {
 		return others
 	}
@@ -74,7 +74,8 @@ func isOutline(excerpt string) bool {
 		!slices.ContainsFunc(fields, func(f field) bool { return excerpt[f.value.start:f.value.end] != Hidden })
 }
 
-// addExcerpt appends s, unless it adds nothing. It removes the excerpts that s contains.
+// addExcerpt appends s unless it is empty, hidden or contained in another excerpt. It removes the excerpts that s
+// contains.
 func addExcerpt(excerpts []string, s string) []string {
 	if s == Hidden || s == "" || slices.ContainsFunc(excerpts, func(e string) bool { return strings.Contains(e, s) }) {
 		return excerpts
@@ -105,8 +106,8 @@ func (m *Masker) excerpt(v request.Value, l locator) string {
 	return m.excerptText(v.Value, l, maxNesting)
 }
 
-// beforePercent replaces a percent-decoded value by its source, if the source has fields. Decoding a whole URL or
-// document mixes the delimiters in its values with its own.
+// beforePercent returns the value from which v was percent-decoded, if that value has fields. Otherwise, it returns v.
+// After a whole URL or document is decoded, the delimiters inside its values look the same as those between them.
 func (m *Masker) beforePercent(v request.Value) request.Value {
 	if v.Point[len(v.Point)-1][0] != "percent" {
 		return v
@@ -270,8 +271,8 @@ func normalize(s string) (normal string, offsets []int) {
 	return string(out), offsets
 }
 
-// window masks text and cuts it to the match and its context. A cut secret is not recognized, so it masks a wide
-// margin around the match first.
+// window masks text and cuts it to the match and its context. A truncated secret would not be recognized, so window
+// masks a wide margin around the match before the final cut.
 func (m *Masker) window(text string, l locator) string {
 	const margin = 2 << 10
 	if len(text) > 2*margin {

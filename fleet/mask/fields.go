@@ -203,7 +203,8 @@ func objectFields(text string) []field {
 	return fields
 }
 
-// followsQuote reports whether text[i] directly follows a string. It is data if the quotes are unbalanced.
+// followsQuote reports whether text[i] directly follows a quote. If the quotes are unbalanced, a word in that position
+// is part of a value.
 func followsQuote(text string, i int) bool { return i > 0 && (text[i-1] == '"' || text[i-1] == '\'') }
 
 const pairName = `([A-Za-z_$%][\w.$%\[\]\-]{0,127})=`
@@ -251,10 +252,12 @@ func pairFields(text string) []field {
 	return splitQueryValues(text, fields)
 }
 
-// querySeparator matches an ampersand or number sign. Its group matches a character reference or shell operator instead.
+// querySeparator matches an ampersand or number sign. If its group matches, the text is a character reference or the
+// shell operator && and not a separator.
 var querySeparator = regexp.MustCompile(`(&#?\w{1,8};|&&)|[&#]`)
 
-// splitQueryValues cuts the fields of a query at the separators that no ordinary name follows.
+// splitQueryValues splits the fields of a query at the separators that pairFields missed because no ordinary name
+// follows them.
 func splitQueryValues(text string, fields []field) []field {
 	var out []field
 	for _, f := range fields {
@@ -285,8 +288,8 @@ func partFields(text string) []field {
 	return fields
 }
 
-// unescapePair decodes the value of a pair. In "see /cb?code=abcdef and ...", the true value ends at the space, so it
-// is hidden: a match in the rest of the text must not reveal it.
+// unescapePair decodes the value of a pair and hides a leading token. In "see /cb?code=abcdef and ...", the real value
+// ends at the space, but the field extends further. A match in the rest of the field must not reveal abcdef.
 func unescapePair(s string) string {
 	return decode(plusToSpace(leadingToken.ReplaceAllString(s, Hidden+"$1")))
 }
@@ -331,7 +334,8 @@ func isEncoded(text string) bool {
 	return !strings.Contains(head, "?") && encodedSyntax.MatchString(head)
 }
 
-// decodeWhole decodes a text that isEncoded. A plus sign is a space unless the encoder writes spaces as %20.
+// decodeWhole decodes a text for which isEncoded is true. A plus sign is a space unless the encoder writes spaces as
+// %20.
 func decodeWhole(text string) string {
 	if !strings.Contains(text, "%20") {
 		text = plusToSpace(text)
@@ -339,7 +343,8 @@ func decodeWhole(text string) string {
 	return decode(text)
 }
 
-// ownFields returns the fields of text, unless they only become accurate after decoding.
+// ownFields returns the fields of text. It returns nil if text is percent-encoded as a whole, because its field
+// boundaries are accurate only after decoding.
 func ownFields(text string) []field {
 	if isEncoded(text) {
 		return nil
@@ -347,8 +352,8 @@ func ownFields(text string) []field {
 	return splitFields(text)
 }
 
-// unwrap returns text without the escaping that conceals its fields, and those fields. A text without fields is only
-// percent-decoded, if it is encoded as a whole.
+// unwrap removes the escaping that conceals the fields of text, and returns the result with its fields. If it finds no
+// fields, it removes only percent-encoding that applies to the whole text.
 func unwrap(text string) (string, []field) {
 	for i := 0; i < decodeRounds && isEncoded(text); i++ {
 		text = decodeWhole(text)
@@ -389,7 +394,8 @@ func withoutFields(text string) string {
 	return unlessConcealing(replaceRanges(text, fieldValues(splitFields(text))))
 }
 
-// unlessConcealing returns text, whose fields are hidden, or Hidden if a decoding of text has a field with data.
+// unlessConcealing checks a text whose visible fields are already hidden. It returns Hidden if unescaping the text
+// reveals a field with data, and text otherwise.
 func unlessConcealing(text string) string {
 	plain := text
 	for range decodeRounds {

@@ -56,8 +56,8 @@ type Conditions func([]fleet.RuleCondition) (func(*request.Request) bool, error)
 // rule is a tenant's rule of kind sensitive_data.
 type rule struct {
 	id fleet.RuleID
-	// point selects the values at and below it. name selects every point that ends in it. If neither is set, pattern is
-	// searched for in every value.
+	// point selects the values at and below that point. name selects every point that ends in that name. If neither is
+	// set, pattern is searched for in every value.
 	point fleet.Point
 	name  string
 	// pattern, if set, hides only its matches instead of whole values.

@@ -32,7 +32,8 @@ type Masker struct {
 	shortSecrets      map[string]bool
 	// overflow reports that there are too many secrets to search for.
 	overflow bool
-	// misread reports that the body is JSON or XML, but was also parsed as a form. Its form fields are arbitrary cuts.
+	// misread reports that the body is JSON or XML but was also parsed as a form. The form fields are then arbitrary
+	// fragments of the document.
 	misread bool
 }
 
@@ -83,7 +84,7 @@ func sensitivePrefix(p fleet.Point, known map[string]bool) fleet.Point {
 // secretsIn returns the spans of text that are sensitive because of their context, or are known secrets.
 func (m *Masker) secretsIn(text string) []span {
 	spans := slices.Concat(m.occurrences(text), m.patternMatches(text))
-	if len(spans) > 0 { // the rest of a token that is hidden in part would be too short to recognize
+	if len(spans) > 0 { // the rest of a partly hidden token would be too short to recognize
 		spans = append(spans, randomTokens(text)...)
 	}
 	return slices.Concat(spans, m.secretsInURLs(text), m.credentials(text))
@@ -94,7 +95,8 @@ func (m *Masker) credentials(text string) []span {
 	return slices.Concat(m.assignments(text), m.sensitiveFields(text, splitFields(text)), findShapes(credentialShapes, text))
 }
 
-// String masks the secrets in text. It does not minimize: use Excerpts for the values of a request.
+// String masks the secrets in text. It keeps the other fields of a structured text, so use Excerpts for the values of a
+// request.
 func (m *Masker) String(text string) string {
 	if text == "" {
 		return ""
@@ -110,8 +112,8 @@ func (m *Masker) String(text string) string {
 	return out
 }
 
-// Value returns the most that the excerpts of the value at p can show together. The fields of a value with structure
-// are hidden: an excerpt shows one of them only if that field matched.
+// Value masks text, the value at p, and returns all that excerpts could reveal of it. The fields of a structured value
+// are hidden, because an excerpt shows a field only if that field matched.
 func (m *Masker) Value(p fleet.Point, text string) string {
 	switch {
 	case text == "":
@@ -145,7 +147,8 @@ func (m *Masker) rawPath() string {
 // it contains a hidden value, or it overlaps unparsed content.
 func (m *Masker) Hides(p fleet.Point) bool { return m.hides(p, true) }
 
-// withholds reports that the value at p has no excerpt. A text that contains a JWT has one, because String removes it.
+// withholds reports whether the value at p must not appear in an excerpt. Unlike Hides, it allows a text that contains
+// a JWT with hidden claims, because String removes the JWT.
 func (m *Masker) withholds(p fleet.Point) bool {
 	return isRoot(p, "uri") || isBody(p) || m.hides(p, false)
 }
@@ -178,7 +181,7 @@ func (m *Masker) hidesRoot(name string) bool {
 	return slices.ContainsFunc(m.hidden, func(h fleet.Point) bool { return len(h) == 1 && len(h[0]) == 1 && h[0][0] == name })
 }
 
-// maxName is the maximum length of a name that may leave.
+// maxName is the maximum length of a name that may leave the node.
 const maxName = 128
 
 // maskName masks the name of a parameter, header or field. Clients choose names, and a body with the wrong content type
@@ -216,8 +219,8 @@ func (m *Masker) Point(p fleet.Point) (point, parameter string) {
 	return request.PointString(masked), parameter
 }
 
-// Points returns the names of the points with masked values, sorted, such as get.password or header.COOKIE, and post
-// for a body that was not parsed.
+// Points returns the sorted names of the points with masked values, such as get.password or header.COOKIE. A body that
+// was not parsed appears as post.
 func (m *Masker) Points() []string {
 	if m.set == nil {
 		return []string{Hidden}
@@ -233,7 +236,7 @@ func (m *Masker) Points() []string {
 	return names[:min(len(names), maxPoints)]
 }
 
-// within reports whether p is at or below parent. A base without its name, such as get, is above all of its values.
+// within reports whether p is at or below parent. An element of parent without a name, such as get, matches every name.
 func within(p, parent fleet.Point) bool {
 	if len(parent) > len(p) {
 		return false

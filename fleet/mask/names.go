@@ -52,7 +52,7 @@ func pairs(qualifiers map[string]string) map[string]bool {
 	return set
 }
 
-// maxPairWords is the most words that an entry of namePairs splits into, as in oneTimeCode.
+// maxPairWords is the maximum number of words in an entry of namePairs, as in oneTimeCode.
 const maxPairWords = 3
 
 // isSensitiveName reports whether the default pack masks the values of name.
@@ -122,7 +122,8 @@ func lastWord(name string) string {
 // entry is a named value among its siblings. Array elements have no name.
 type entry struct{ name, value string }
 
-// The last words of field names that carry a name, and of those that carry the corresponding value.
+// A field whose name ends in one of labelWords holds a name. A field whose name ends in one of valueWords holds the
+// corresponding value.
 var (
 	labelWords = []string{
 		"name", "key", "field", "id", "type", "label", "param", "parameter", "property", "attribute", "header",
@@ -134,13 +135,13 @@ var (
 // maxLabel is the maximum length of a value that is treated as a name.
 const maxLabel = 64
 
-// isSensitiveLabel reports whether e gives a sensitive name as data, as in name="password".
+// isSensitiveLabel reports whether e is a label whose value is a sensitive name, as in name="password".
 func (m *Masker) isSensitiveLabel(e entry) bool {
 	return len(e.value) <= maxLabel && slices.Contains(labelWords, lastWord(e.name)) &&
 		m.sensitive(strings.TrimSpace(e.value))
 }
 
-// labeled returns the indexes of the entries that another entry gives a sensitive name. It recognizes
+// labeled returns the indexes of the entries that another entry labels with a sensitive name. It recognizes
 // {"name":"password","value":"x"} in either order, flat sequences of such pairs, and tuples such as ["password","x"].
 func (m *Masker) labeled(entries []entry) []int {
 	var found, values []int

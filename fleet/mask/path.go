@@ -7,7 +7,7 @@ import (
 )
 
 var (
-	// secretRoutes are the last words of segments that a secret usually follows, as in /reset-password/SECRET.
+	// secretRoutes are the last words of segments that usually precede a secret, as in /reset-password/SECRET.
 	secretRoutes = []string{
 		"token", "password", "passwd", "passcode", "pwd", "pw", "secret", "apikey", "key", "session", "sessionid",
 		"sid", "jwt", "otp",
@@ -15,7 +15,8 @@ var (
 		"activate", "activation",
 		"invite", "invitation", "unlock", "unsubscribe", "magic", "magiclink", "forgot", "ssn", "iban",
 	}
-	// credentialRoutes are words of segments that either a secret or more route names follow, as in /auth/realms/shop.
+	// credentialRoutes are the last words of segments that precede either a secret or more route names, as in
+	// /auth/realms/shop.
 	credentialRoutes = []string{"code", "login", "share", "webhook", "webhooks", "hooks", "ticket"}
 	// routeWords are the words of segments that stay visible directly after one of secretRoutes.
 	routeWords = strings.Fields(`accept account add api callback cancel change check code complete confirm create current delete done edit
@@ -57,7 +58,7 @@ func (m *Masker) secretSegments(path string) []span {
 	return spans
 }
 
-// precedesSecret reports whether a segment with these words is one that a secret usually follows.
+// precedesSecret reports whether a segment with these words usually precedes a secret.
 func precedesSecret(words []string) bool {
 	if len(words) == 0 {
 		return false

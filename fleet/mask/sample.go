@@ -32,8 +32,8 @@ type Sample struct {
 	Before string `json:"before"`
 	// After is the value after masking. Masked parts are replaced by an asterisk.
 	After string `json:"after"`
-	// By is the reason for masking: a rule ID, default, unparsed, holds, container, text or missing. It is empty if the
-	// value is not masked.
+	// By is the reason for masking: a rule ID, default, unparsed, nested, container, text or missing. It is empty if
+	// the value is not masked.
 	By string `json:"by,omitempty"`
 }
 

@@ -29,8 +29,8 @@ const (
 	minReadable = 8
 )
 
-// leaks reports whether out contains a secret under any sequence of decodings. A text with too many decodings counts as
-// a leak.
+// leaks reports whether out contains a secret after any sequence of up to decodeRounds decodings. A text with too many
+// possible decodings counts as a leak.
 func (m *Masker) leaks(out string) bool {
 	if m.contains(out) {
 		return true

@@ -8,7 +8,8 @@ import (
 
 // shape recognizes a secret without its name.
 type shape struct {
-	// hints are lower-case strings, one of which every match contains. They avoid most regular expression searches.
+	// hints are lower-case strings, and every match contains at least one of them. Checking them first avoids most
+	// regular expression searches.
 	hints []string
 	// re matches the secret. If it has a group, only the group is hidden.
 	re *regexp.Regexp
@@ -25,7 +26,7 @@ var credentialShapes = []shape{
 	},
 	// JWS and JWE compact serialization (RFC 7515 and RFC 7516, section 7.1). A JSON object starts with eyJ, eyA or ewo.
 	{hints: []string{"eyj", "eya", "ewo"}, re: regexp.MustCompile(`e(?:yJ|yA|wo)[\w-]{5,}={0,2}(?:\.[\w-]*={0,2}){2,4}`)},
-	// The userinfo of a URL (RFC 3986, section 3.2.1), and its relatives in database drivers and curl.
+	// The userinfo of a URL (RFC 3986, section 3.2.1), and similar credentials in database DSNs and curl options.
 	{
 		hints: []string{"@"}, re: regexp.MustCompile(`://([^\s/:@"'<>]*:[^\s"<>]*)@`),
 		valid: func(s string) bool { return !portAndPath.MatchString(s) },
@@ -51,7 +52,7 @@ var credentialShapes = []shape{
 
 var portAndPath = regexp.MustCompile(`^[^:]*:\d+/`)
 
-// valueShapes are masked in the text that is about to leave.
+// valueShapes are masked last, in the text that is about to leave the node.
 var valueShapes = []shape{
 	{hints: []string{"@", "%40"}, re: regexp.MustCompile(`(?i)[\pL\d._%+\-]+(?:@|%40)[\pL\d\-]+(?:\.[\pL\d\-]+)+`)},
 	{re: regexp.MustCompile(`\d(?:[ ._+\-\t\x{a0}\x{2013}]{0,3}\d){12,}|\d{4}(?:[/,]\d{4}){3}`), valid: hasCardNumber},
@@ -133,8 +134,8 @@ func hasIBAN(run string) bool {
 	return false
 }
 
-// The minimum lengths of generated tokens. Hexadecimal strings need more, because shorter ones are usually object IDs
-// and asset hashes.
+// The minimum lengths of generated tokens. The minimum is higher for hexadecimal strings, because short hexadecimal
+// strings are usually object IDs and asset hashes.
 const (
 	minMixedToken = 16
 	minToken      = 20

@@ -112,7 +112,7 @@ func (c *Client) updateRoot(ctx context.Context, set *trustedmetadata.TrustedMet
 
 func (c *Client) updateTimestamp(ctx context.Context, set *trustedmetadata.TrustedMetadata, t *trustedState) error {
 	if t.Timestamp != nil {
-		// an expired timestamp still prevents rollback; one signed by a revoked key is discarded
+		// an expired timestamp still prevents rollback, unless its key was revoked
 		_, _ = set.UpdateTimestamp(t.Timestamp)
 	}
 	b, err := c.fetch(ctx, TimestampName)
@@ -168,8 +168,9 @@ func (c *Client) updateTargets(ctx context.Context, set *trustedmetadata.Trusted
 		if _, err := set.UpdateTargets(t.Targets); err == nil {
 			return nil
 		}
-		// Targets are signed only offline, so their version cannot be fast-forwarded. Enforce it even after an online
-		// key rotation has discarded the timestamp and snapshot. Otherwise, a withdrawn release could be restored.
+		// Targets are signed only offline, so their version cannot be fast-forwarded. Reject an older version even
+		// after an online key rotation has discarded the timestamp and snapshot. Otherwise, a withdrawn release could
+		// be restored.
 		previous, err := parseMetadata(metadata.Targets(set.RefTime), "targets.json", t.Targets)
 		if err != nil {
 			return err
@@ -247,7 +248,6 @@ func (c *Client) CheckFresh() (err error) {
 	return c.checkFresh(t)
 }
 
-// checkFresh implements CheckFresh for t.
 func (c *Client) checkFresh(t trustedState) error {
 	if t.Timestamp == nil || t.Targets == nil {
 		return fleet.NewError(fleet.ErrDenied, "version", "this node has no trusted release metadata yet")

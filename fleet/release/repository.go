@@ -183,7 +183,8 @@ func (r Repository) editTargets(expires time.Time, edit func(*metadata.TargetsTy
 	return r, nil
 }
 
-// Sign signs the latest root and the targets with key, as far as the key is authorized. It is idempotent.
+// Sign signs the latest root and the targets with key. It skips a file that the key is not authorized to sign, and
+// returns ErrDenied if the key may sign neither. It is idempotent.
 func (r Repository) Sign(key ed25519.PrivateKey) (Repository, error) {
 	pub, _ := key.Public().(ed25519.PublicKey)
 	id, err := tufKeyID(pub)

@@ -123,8 +123,8 @@ func (r Repository) OfflineMetadata() []byte {
 // RulesTrust is the TUF metadata that a worker trusts. It is an immutable value that the worker persists with its
 // last-known-good state.
 //
-// It needs no snapshot or timestamp metadata. Those only attest which list the control plane considers current, and
-// the signed manifest that delivers the list does the same.
+// It needs no snapshot or timestamp metadata. That metadata only attests which release list the control plane considers
+// current. The signed manifest that delivers the list already attests this.
 type RulesTrust struct {
 	// InitialRoot is the digest of the root metadata that the node is configured with.
 	InitialRoot fleet.Digest `json:"initial_root"`
@@ -141,9 +141,9 @@ func NewRulesTrust(root []byte) RulesTrust {
 	return RulesTrust{InitialRoot: fleet.DigestOf(root), Root: root}
 }
 
-// Update returns t advanced to the output of [Repository.OfflineMetadata], which comes from an untrusted source.
-// Metadata that is not newer than t is ignored, so a withdrawal or a key revocation is permanent. The result is valid
-// even with an error: it includes the roots that were verified up to that point.
+// Update returns t advanced to offered, which is the output of [Repository.OfflineMetadata] and comes from an untrusted
+// source. Metadata that is not newer than t is ignored, so a withdrawal or a key revocation is permanent. The result is
+// valid even with an error: it includes the roots that were verified up to that point.
 func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
 	defer recoverAsError("metadata", &err)
 	next = t
@@ -190,8 +190,8 @@ func (t RulesTrust) Update(offered []byte) (next RulesTrust, err error) {
 }
 
 // Accept returns t with r recorded as accepted. It returns fleet.ErrDenied if r was never signed, was withdrawn, or is
-// listed only by revoked keys. A new release also requires metadata that has not expired at now. A release that was
-// accepted before does not, so a node can always roll back.
+// listed only by revoked keys. A new release is also rejected if the metadata has expired at now. Expiry does not
+// affect a release that was accepted before, so a node can always roll back.
 func (t RulesTrust) Accept(r fleet.RulesRelease, now time.Time) (RulesTrust, error) {
 	if t.Targets == nil {
 		return t, fleet.NewError(fleet.ErrDenied, "release", "this node has no trusted release metadata yet")

@@ -74,7 +74,7 @@ func (n *node) isWhole() bool { return n.media.isBody || len(n.Point) == 1 && le
 
 func root(raw, value string, element ...string) node { return node{}.child(raw, value, element...) }
 
-// duplicate numbers n as the i-th value of its name.
+// duplicate returns n with the array index i appended, which distinguishes values that share a name.
 func (n node) duplicate(i int) node {
 	n.Point = slices.Concat(n.Point, fleet.Point{{"array", strconv.Itoa(i)}})
 	return n
@@ -198,8 +198,8 @@ func (b *builder) addPollution(nodes []node, count map[string]int) {
 	}
 }
 
-// addProblem records that part of p was not parsed. A base such as get or post represents all of its values, which
-// bounds the number of problems.
+// addProblem records that part of p was not parsed. To bound the number of problems, a one-element point such as get.q
+// is usually recorded without its name.
 func (b *builder) addProblem(p fleet.Point, reason Reason) {
 	if len(p) == 1 && reason != ReasonTooLong {
 		p = fleet.Point{p[0][:1]}

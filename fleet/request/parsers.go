@@ -209,8 +209,8 @@ func isJSON(n *node) bool {
 	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.truncated || json.Valid([]byte(s)) || isJSONSequence(n))
 }
 
-// isJSONSequence reports whether n is a body that starts with a JSON document, without claiming to be a single one.
-// More documents may follow, as in NDJSON.
+// isJSONSequence reports whether n is a body that starts with a JSON document but is not declared as JSON. More
+// documents may follow, as in NDJSON.
 func isJSONSequence(n *node) bool {
 	return n.media.isBody && !isJSONType(n.media.kind) &&
 		json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil

@@ -9,11 +9,12 @@ import (
 type Location struct {
 	// Forward is the path that an origin receives. Bytes that are not valid in a path are percent-encoded.
 	Forward string
-	// Readings are the decoded forms of Forward that servers act on, without duplicates. The first follows RFC 3986. The
-	// second is that of a lenient server (see looseReading). The third is the second with its dot segments resolved.
+	// Readings are the decoded forms of Forward that servers act on, without duplicates. In order, they are the RFC
+	// 3986 form, the form that a lenient server sees (see looseReading), and the lenient form with its dot segments
+	// resolved.
 	Readings []string
-	// Ambiguous reports that the path contains a hidden dot segment, a control character or an overlong UTF-8 sequence.
-	// Blocking modes reject such a path.
+	// Ambiguous reports that the path contains a control character, an overlong UTF-8 sequence, or a dot segment that
+	// only a lenient server sees. Blocking modes reject such a path.
 	Ambiguous bool
 	// Unresolved reports that the path contains a .. segment whose effect depends on the server, as in /a/..%2fb.
 	// Readings may then miss the resource that the origin selects. It implies Ambiguous.
@@ -35,8 +36,8 @@ func Locate(path string) Location {
 	return l
 }
 
-// LocateLiteral interprets a path that starts with a slash as a server that does not resolve dot segments does. Plain
-// dot segments and control characters other than NUL do not make it ambiguous.
+// LocateLiteral is like Locate for a server that does not resolve dot segments. path must start with a slash. Plain dot
+// segments and control characters other than NUL do not make the path ambiguous.
 func LocateLiteral(path string) Location {
 	l := Location{Forward: encodePath(path)}
 	strict := unescape(l.Forward, false)
@@ -175,8 +176,8 @@ func looseReading(path string) string {
 	return reading
 }
 
-// decodeOverlong replaces each ASCII character that is encoded in more bytes than UTF-8 allows. A careless decoder
-// takes C0 AF for a slash.
+// decodeOverlong decodes each ASCII character that is encoded in more bytes than UTF-8 allows. For example, a lenient
+// decoder reads C0 AF as a slash.
 func decodeOverlong(s string) string {
 	out := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {

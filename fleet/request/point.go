@@ -26,7 +26,8 @@ const (
 // element is one kind of element of a point.
 type element struct {
 	arg argument
-	// after lists the elements it may follow; nil for a base, "*" for any.
+	// after lists the elements that this element may follow. It is nil for a base element, which starts a point. The
+	// entry "*" allows any element.
 	after []string
 }
 

@@ -105,7 +105,8 @@ type Request struct {
 // Input returns the input that was parsed.
 func (r *Request) Input() Input { return r.in }
 
-// All returns every value in the order of the request: the line, the headers, the body. The caller must not change it.
+// All returns every value in request order: the request line, the headers, then the body. The caller must not modify
+// the result.
 func (r *Request) All() []Value { return r.values }
 
 // Problems returns the parts that were not parsed, in request order.

@@ -178,8 +178,8 @@ func (r *Request) Attribute(point string) (value string, present bool, err error
 // path[n], action_name, action_ext, query[name], header[NAME] or instance. An empty result means that the attribute is
 // absent.
 //
-// The host is in lower case and has no port. uri yields the decoded path with the raw query, if there is one, and then
-// without it. Path attributes yield a value for each reading of the path.
+// The host is in lower case and has no port. uri yields the decoded path both with and without the raw query. Path
+// attributes yield a value for each of Location.Readings.
 func (r *Request) Attributes(point string) ([]string, error) {
 	name, arg, err := splitAttribute(point)
 	if err != nil {

@@ -164,8 +164,9 @@ func (r *rule) mustApply(req *request.Request) bool {
 	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !c.mustMatch(req) })
 }
 
-// conditionMatches evaluates one of r's conditions. Dot segments that reach the origin must neither extend an exemption
-// to another resource nor evade a protective rule.
+// conditionMatches evaluates one of r's conditions. If dot segments reach the origin, the resource that it selects is
+// uncertain. An exclusion must then match every possible resource, so that it cannot be extended to another resource. A
+// protective rule needs to match only one, so that it cannot be evaded.
 func (r *rule) conditionMatches(c condition, req *request.Request) bool {
 	kind := r.spec.Kind
 	if kind == fleet.RuleDisableRule || kind == fleet.RuleDisableAttackType {

@@ -125,7 +125,8 @@ func Decide(f Facts) Verdict {
 	return v
 }
 
-// RejectsPath reports whether a node rejects r because its path is ambiguous. It does so only where it blocks attacks.
+// RejectsPath reports whether a node rejects r because its path is ambiguous. That happens only if attacks from source
+// are blocked in mode.
 func RejectsPath(mode fleet.Mode, source Source, r *request.Request) bool {
 	return Blocks(mode, source) && r.Location().Ambiguous
 }
@@ -180,8 +181,9 @@ func Resolve(l Layers) Setting {
 	return s
 }
 
-// Mode returns the effective mode of a request. host is the host's mode, and kill that of a kill switch or empty. If
-// dot segments leave open which of several locations the origin selects, the strictest of their modes applies.
+// Mode returns the effective mode of a request. host is the host's mode. kill is the strictest mode that a kill switch
+// allows, or empty. If dot segments make it uncertain which location the origin selects, the strictest mode of the
+// possible locations applies.
 func (s *Set) Mode(host, kill fleet.Mode, req *request.Request, now time.Time) Setting {
 	l := Layers{Host: host, Kill: kill}
 	if s == nil {
@@ -219,8 +221,9 @@ func (s *Set) HasRequestConditions() bool {
 	return s != nil && len(s.modes)+len(s.headers)+len(s.limits)+len(s.patches) > 0
 }
 
-// BlocksWhileMonitoring reports whether inspecting req can block it in a mode that only reports attacks. That is the
-// case if a virtual patch applies, or a rate limit that is keyed by a value in the body. req needs no body.
+// BlocksWhileMonitoring reports whether inspection can block req even in a mode that only reports attacks. That is the
+// case if a virtual patch applies, or if a rate limit applies that is keyed by a value in the body. req does not need
+// to include the body.
 func (s *Set) BlocksWhileMonitoring(req *request.Request, now time.Time) bool {
 	return s != nil && (firstApplicable(s.patches, req, now) != nil || slices.ContainsFunc(s.limits, func(r *rule) bool {
 		return len(r.point) > 0 && r.point[0][0] == "post" && !r.expired(now) && r.applies(req)

@@ -196,8 +196,8 @@ func isInspectedByDefault(p fleet.Point) bool {
 	return false
 }
 
-// Disabled reports whether a rule suppresses a finding of attack type t by the managed rule or detector id. The rule
-// must cover all points. A finding without known points is suppressed only by rules without a point.
+// Disabled reports whether an exclusion suppresses a finding of attack type t by the managed rule or detector id. The
+// exclusion must cover all of points. A finding without known points is suppressed only by exclusions without a point.
 func (f *Result) Disabled(t fleet.AttackType, id string, points []fleet.Point) bool {
 	return f.disabledBy(t, id, points) != nil
 }

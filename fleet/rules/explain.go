@@ -266,9 +266,9 @@ func (s *Set) explainRules(q ExplainInput) []ExplainedRule {
 
 func excerpt(s string) string { return s[:min(len(s), maxExplainedValue)] }
 
-// Suppresses returns a predicate that reports whether the disable rule spec would have suppressed a finding of an
-// event. Events contain no headers or query, so conditions on them are assumed to match and the result is an upper
-// bound.
+// Suppresses returns a predicate that reports whether the exclusion spec would have suppressed a finding of an event.
+// Events contain no headers, query or instance, so conditions on those are assumed to match. The predicate can
+// therefore overestimate what is suppressed.
 func Suppresses(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 	r, err := compile(fleet.BundleRule{ID: "rule", Spec: spec})
 	if err != nil {

@@ -82,7 +82,8 @@ func lessStrict(a, b fleet.Mode) fleet.Mode {
 	return a
 }
 
-// Base returns the set on which WithKillSwitches was called, or s. Its identity does not change with kill switches.
+// Base returns s without kill switches. It returns the same pointer whichever switches are applied, so callers can
+// compare results to detect changed rules.
 func (s *Set) Base() *Set {
 	if s != nil && s.killed {
 		return s.base

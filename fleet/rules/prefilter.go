@@ -17,7 +17,7 @@ import (
 const maxNeedles = 16
 
 // needles returns lower-case literals, at least one of which occurs in every match of re after ASCII case folding.
-// Searching for them is hundreds of times cheaper than running re. It returns nil if there are none.
+// Searching for them is hundreds of times cheaper than running re. It returns nil if re has no such literals.
 func needles(re *syntax.Regexp) [][]byte {
 	var out [][]byte
 	for _, n := range requiredLiterals(re) {
@@ -60,8 +60,9 @@ func requiredLiterals(re *syntax.Regexp) []string {
 	return nil
 }
 
-// longestPiece returns the longest part of a literal that occurs verbatim in every match. With case folding, k and s
-// also match non-ASCII letters (the Kelvin sign and the long s). The replacement character matches invalid UTF-8.
+// longestPiece returns, in lower case, the longest part of a literal that a byte search can find in every match. It
+// splits the literal at the replacement character, which also matches invalid UTF-8. With case folding, it also splits
+// at non-ASCII letters, and at k and s, which match the Kelvin sign and the long s.
 func longestPiece(literal string, fold bool) string {
 	best := ""
 	for piece := range strings.FieldsFuncSeq(literal, func(r rune) bool {
@@ -130,8 +131,8 @@ type runFilter struct {
 	alphabet  [4]uint64
 }
 
-// newFinder returns a function that finds the first match of re. It applies a runFilter first, at about a tenth of the
-// cost.
+// newFinder returns a function that finds the first match of re. The function first applies a runFilter, which costs
+// about a tenth as much as running re.
 func newFinder(re *regexp.Regexp, parsed *syntax.Regexp) func(string) []int {
 	r := runFilter{minLength: minMatchLength(parsed)}
 	r.addRegexp(parsed)

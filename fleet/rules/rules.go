@@ -68,7 +68,7 @@ type rule struct {
 // expired reports whether the rule has expired at now.
 func (r *rule) expired(now time.Time) bool { return r.spec.Expired(now) }
 
-// Validate checks a new rule. It compiles spec as a node does, and also rejects conditions that can never match,
+// Validate checks a new rule. It compiles spec as a node does. It also rejects a URI condition that can never match,
 // because such a patch or mask would protect nothing. Nodes skip that check, so rules accepted earlier still load. The
 // error names the field.
 func Validate(spec fleet.RuleSpec) error {

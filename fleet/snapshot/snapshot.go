@@ -95,8 +95,9 @@ func (e Envelope) validate() error {
 	return errors.Join(fleet.ValidateID("cluster", e.Cluster), fleet.ValidateID("member", e.Member))
 }
 
-// Write writes a snapshot with the metadata in e and returns the completed envelope. It calls content twice, once to
-// hash and once to write, and both calls must produce the same bytes. seal encrypts the envelope's checksum.
+// Write writes a snapshot with the metadata in e and returns the completed envelope. The envelope precedes the content
+// and contains its hash, so Write calls content twice: once to hash and once to write. Both calls must produce the same
+// bytes. seal encrypts the envelope's checksum.
 func Write(
 	w io.Writer, e Envelope, seal func(digest string) (fleet.Sealed, error), content func(io.Writer) error,
 ) (Envelope, error) {

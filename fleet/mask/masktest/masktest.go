@@ -40,8 +40,8 @@ type Case struct {
 	// Secret is unique to the case and must not appear in any event.
 	Secret string
 	Input  request.Input
-	// Visible reports that the attack is separable from every secret, so an event must show it. Below one layer,
-	// masking may hide more than necessary.
+	// Visible reports that the attack is separable from every secret, so an event must show it. It is false for more
+	// than one layer, where masking may hide more than necessary.
 	Visible bool
 }
 

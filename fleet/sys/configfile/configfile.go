@@ -56,7 +56,8 @@ func Parse(path string, b []byte, v any, check func() error) error {
 		oneLine(e.Message))
 }
 
-// decode turns the decoder's panics on unusual syntax (explicit tags, for one) into errors.
+// decode strictly decodes a single YAML document into v. The decoder panics on unusual syntax such as explicit tags, so
+// decode converts panics into errors.
 func decode(b []byte, v any) (err error) {
 	defer func() {
 		if recover() != nil {
@@ -173,7 +174,7 @@ func oneLine(s string) string {
 	}, s)
 }
 
-// lineOf finds the line of a setting such as waf.paranoia; a missing one is reported at the first line.
+// lineOf returns the line number of a setting such as waf.paranoia, or 1 if the setting is not in the file.
 func lineOf(b []byte, field string) (line int) {
 	defer func() {
 		if recover() != nil {

@@ -90,8 +90,8 @@ func NewLauncher() *Launcher {
 	return l
 }
 
-// run unlocks its thread before returning. Letting the thread exit would kill children that other goroutines forked
-// from it earlier.
+// run serves launch requests on a locked thread. It unlocks the thread before returning, because the runtime would
+// otherwise terminate the thread. That would kill children that other goroutines forked from it earlier.
 func (l *Launcher) run() {
 	runtime.LockOSThread()
 	defer close(l.done)

@@ -66,7 +66,7 @@ func LoopbackIP() string {
 	return fmt.Sprintf("127.%d.%d.%d", 64+rand.IntN(100), rand.IntN(256), 1+rand.IntN(250))
 }
 
-// The range of address blocks for fleets.
+// firstBlock and lastBlock are the range of N in the blocks 127.N.0.0/16 that AddressBlock reserves.
 const (
 	firstBlock = 203
 	lastBlock  = 254

@@ -324,7 +324,9 @@ func (l *Loop) create(ctx context.Context) (b fleet.Backup, err error) {
 	if errors.Is(err, fleet.ErrCorrupt) {
 		return b, errors.Join(err, l.o.Target.Delete(ctx, b.Name))
 	}
-	l.verified = b.Name
+	if err == nil {
+		l.verified = b.Name
+	}
 	return b, err
 }
 

@@ -98,6 +98,40 @@ func TestLoop_CorruptUploadKeepsGoodBackup(t *testing.T) {
 	})
 }
 
+// unreadableTarget fails every read while on is set.
+type unreadableTarget struct {
+	backup.Target
+	on atomic.Bool
+}
+
+func (u *unreadableTarget) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	if u.on.Load() {
+		return nil, io.ErrClosedPipe
+	}
+	return u.Target.Get(ctx, name)
+}
+
+func TestLoop_UnverifiedUploadKeepsGoodBackup(t *testing.T) {
+	dir, scratch := t.TempDir(), t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		var n atomic.Uint64
+		target := &unreadableTarget{Target: backup.Directory(dir)}
+		l, stop := startLoop(t, target, 1, scratch, &n)
+		time.Sleep(time.Minute)
+		target.on.Store(true)
+		time.Sleep(90 * time.Minute)
+		if st := l.Status(); len(st.Retained) != 2 || st.Error == "" {
+			t.Errorf("while reads fail: got %+v, want both backups and an error", st)
+		}
+		target.on.Store(false)
+		time.Sleep(2 * time.Minute)
+		if st := l.Status(); len(st.Retained) != 1 || st.Error != "" {
+			t.Errorf("after verification: got %+v, want one backup and no error", st)
+		}
+		stop()
+	})
+}
+
 func TestLoop_ReplacesCorruptBackup(t *testing.T) {
 	dir, scratch := t.TempDir(), t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

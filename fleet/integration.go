@@ -137,7 +137,7 @@ func (i Integration) Validate() error {
 	}
 	for _, t := range s.Types {
 		if !t.IsNotice() && !slices.Contains(AttackTypes, t) {
-			return Invalid("types", "invalid attack type %.50q: use a type such as sqli, see docs/glossary.md", string(t))
+			return Invalid("types", "invalid attack type %.50q: use one of %v", string(t), AttackTypes)
 		}
 	}
 	for _, h := range s.Hosts {

@@ -345,8 +345,8 @@ var raftMetrics = []Metric{
 var wafMetrics = []Metric{
 	{
 		Name: "edgefleet_waf_verdicts_total", Kind: KindCounter,
-		Unit: "1", Description: "Requests by verdict: clean, experimental, monitored, blocked, or unjudged (not " +
-			"inspected because the engine failed).", Labels: []string{"verdict", "tenant"},
+		Unit: "1", Description: "Requests by verdict: clean, experimental, monitored, blocked, or uninspected " +
+			"(the engine failed).", Labels: []string{"verdict", "tenant"},
 	},
 	{
 		Name: "edgefleet_waf_errors_total", Kind: KindCounter, Unit: "1",

@@ -170,8 +170,7 @@ func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPo
 	p, ok := a.view().CanaryPolicy(fleet.GroupName(in.Name))
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group",
-			"node group %s has no canary policy yet: the leader creates it shortly after the group, once all members "+
-				"run this version", in.Name)
+			"node group %s has no canary policy yet: check the name, or retry if the group is new", in.Name)
 	}
 	return &Body[fleet.CanaryPolicy]{Body: p}, nil
 }

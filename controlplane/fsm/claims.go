@@ -18,7 +18,7 @@ func (p *processor) claim(h *fleet.Host, b *command.HostPut) (waiting bool, err 
 	if slices.ContainsFunc(rivals, isProven) || slices.ContainsFunc(p.tx.RivalClaims(*h), isProven) {
 		// The error never names the other tenant.
 		return false, fleet.NewError(fleet.ErrConflict, "host",
-			"%s: %s, or a name above or below it, is protected already by another account; if it is yours, contact "+
+			"%s: %s, or a name above or below it, is already protected by another account; if it is yours, contact "+
 				"support with proof of ownership", fleet.ReasonClaimedElsewhere, h.Name)
 	}
 	if n := len(p.tx.TenantHosts(h.Tenant)); n >= fleet.MaxHostsPerTenant {

@@ -10,7 +10,7 @@ import (
 func (p *processor) nodeEnroll(b *command.NodeEnroll) (any, error) {
 	if _, taken := p.tx.Node(b.ID); taken {
 		return nil, fleet.NewError(fleet.ErrConflict, "node",
-			"node ID %s is in use: choose another, or revoke that node if it is permanently lost", b.ID)
+			"node ID %s is in use: choose another; the ID of a revoked node cannot be reused", b.ID)
 	}
 	t, err := p.consumeJoinToken(b.Token, fleet.JoinNode, string(b.ID))
 	if err != nil {

@@ -33,7 +33,7 @@ const (
 const (
 	journalFile = "journal.json"
 	// binariesFile records the sizes and digests of the binaries in its directory.
-	binariesFile = "programs.json"
+	binariesFile = "binaries.json"
 	// partPrefix marks incomplete files and directories.
 	partPrefix = ".part-"
 	// maxJournal is the maximum size of the journal, in bytes.

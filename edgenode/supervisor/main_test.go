@@ -118,7 +118,7 @@ func fakeWorker() error {
 	if err := w.Ready(); err != nil {
 		return err
 	}
-	if !hasFlag(cfg, "deaf") {
+	if !hasFlag(cfg, "disconnected") {
 		go fakeSession(ctx, w, dir)
 	}
 	handleCommands(ctx, w, dir)

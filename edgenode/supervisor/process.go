@@ -144,7 +144,7 @@ func (p *process) pauseWrites(ctx context.Context) {
 // send sends a command to the worker. Errors are only logged, because an unreachable worker is about to exit.
 func (p *process) send(action handoff.Action) {
 	if err := p.child.Send(handoff.Command{Action: action}); err != nil {
-		p.log.Warn("failed to send command to worker", "order", string(action), "err", err)
+		p.log.Warn("failed to send command to worker", "action", string(action), "err", err)
 	}
 }
 

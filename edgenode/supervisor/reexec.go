@@ -17,7 +17,7 @@ import (
 )
 
 // reexecEnv is the environment variable that passes reexecState to the next supervisor binary.
-const reexecEnv = "EDGEFLEET_SUCCESSION"
+const reexecEnv = "EDGEFLEET_REEXEC"
 
 // reexecState is the state that a supervisor passes to the supervisor of another release across exec. Unknown fields
 // are ignored for compatibility between releases.

@@ -217,7 +217,8 @@ func (u *updater) pollMembers(ctx context.Context) {
 }
 
 func (u *updater) sendReport(ctx context.Context) (set fleet.ManifestSet, err error) {
-	return set, u.api.postAny(ctx, u.members(), "/v1/edge/supervisor", u.workers.report(), &set)
+	err = u.api.postAny(ctx, u.members(), "/v1/edge/supervisor", u.workers.report(), &set)
+	return set, err
 }
 
 // mailbox stores the latest control plane messages for this node, received through the worker or directly.

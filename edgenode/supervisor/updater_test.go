@@ -188,7 +188,7 @@ func TestUpdate_FaultyReleaseIsNotCommitted(t *testing.T) {
 			fleet.SupervisorReverted, "no response on the https listener",
 		},
 		{
-			"cannot reach control plane", "1.2.7", func(*fleet.Assignment) { m.setFlag("deaf1.2.7") },
+			"cannot reach control plane", "1.2.7", func(*fleet.Assignment) { m.setFlag("disconnected1.2.7") },
 			fleet.SupervisorReverted, "cannot reach",
 		},
 	}
@@ -315,7 +315,7 @@ func TestUpdate_CommitsDuringControlPlaneOutage(t *testing.T) {
 	digest := m.publish("1.1.0")
 	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
 	m.waitState(fleet.SupervisorStaged)
-	m.setFlag("deaf1.1.0")
+	m.setFlag("disconnected1.1.0")
 	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepSwitch, Probation: 1}))
 	m.waitState(fleet.SupervisorProbation)
 	m.plane.mu.Lock()

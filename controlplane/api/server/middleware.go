@@ -323,7 +323,7 @@ func newMetrics(t *observability.Telemetry) metrics {
 
 func (m metrics) observe(ctx context.Context, method string, status int, d time.Duration, blocking bool) {
 	switch method {
-	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPatch, http.MethodDelete:
+	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete:
 	default:
 		method = "other" // bound the label's cardinality
 	}

@@ -29,7 +29,7 @@ const (
 	// Slow triples the CPU time per request.
 	Slow = "slow"
 	// Disconnected never connects to the control plane.
-	Disconnected = "deaf"
+	Disconnected = "disconnected"
 	// Latent is a defect that a rollout cannot detect. The worker panics for hosts at the highest paranoia level, and
 	// no such host exists during the rollout.
 	Latent = "latent"

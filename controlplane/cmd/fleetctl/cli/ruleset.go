@@ -37,7 +37,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 			"times out, and 1 otherwise.",
 		Example: "  fleetctl ruleset status --wait\n  fleetctl ruleset status --kind config",
 	}
-	kind := cmd.Flags().String("kind", string(fleet.ManifestRuleset), "bundle kind: config, ruleset, certs, lists or managed")
+	kind := cmd.Flags().String("kind", string(fleet.ManifestRuleset), "bundle kind: config, ruleset, certs or lists")
 	waitFlag := cmd.Flags().Bool("wait", false, "wait until every node runs the change")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "maximum time to wait")
 	completeFlag(cmd, "kind", completeWords(fleet.TenantKinds...))

@@ -115,7 +115,18 @@ func TestRepair_LostStore(t *testing.T) {
 	load(500)
 	eventually(t, "all events are acknowledged without m3", func() bool { return ledger(s).Stored == 2000 })
 
-	// m3 restarts with an empty disk. Its consumer does not redeliver old events, and new events keep arriving.
+	// JetStream would redeliver any batch that m3 stored but did not acknowledge before it stopped. Purge the stream,
+	// so that only repair can supply the old events.
+	_, js := n.connect(t)
+	stream, err := js.Stream(t.Context(), events.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := stream.Purge(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	// m3 restarts with an empty disk, and new events keep arriving.
 	m3 = startMember(t, n, "m3", 3, t.TempDir())
 	startRepair(t, m3.store, &peers{stores: map[fleet.MemberID]*events.Store{"m1": m1.store, "m2": m2.store}}, m3.tel)
 	load(500)

@@ -277,7 +277,7 @@ func unreachableError(ctx context.Context, addrs []string, err error) error {
 			strings.Join(addrs, ", "), err)
 	}
 	return fleet.NewError(fleet.ErrUnavailable, "addr",
-		"the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR or the address flag), or try another member",
+		"the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or try another member",
 		strings.Join(addrs, ", "), err)
 }
 
